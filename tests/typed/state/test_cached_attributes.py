@@ -1,4 +1,4 @@
-"""A cache on a state outlives a restore, so the log names it."""
+"""A cache on a state outlives a restore, so the class is refused."""
 
 from __future__ import annotations
 
@@ -36,7 +36,6 @@ HARMLESS = {
     "decorator": traced,
     "static cache": lambda function: staticmethod(functools.cache(function)),
     "cache of the class": lambda function: classmethod(functools.cache(function)),
-    "client of a cache": lambda _: type("RedisCache", (), {})(),
 }
 
 
@@ -52,15 +51,12 @@ def book_with(decorate: Callable[..., Any]) -> Any:
     return Book
 
 
-@pytest.mark.parametrize("kind", CACHES | HARMLESS)
-def test_only_a_cache_that_can_read_fields_is_logged_once(kind: str, caplog: pytest.LogCaptureFixture) -> None:
-    book = book_with((CACHES | HARMLESS)[kind])
-    book().restore(book().snapshot())
-    assert caplog.text.count("Book.prices is cached") == (kind in CACHES)
+@pytest.mark.parametrize("kind", CACHES)
+def test_cache_that_can_read_fields_is_refused(kind: str) -> None:
+    with pytest.raises(TypeError, match=r"Book\.prices is cached"):
+        book_with(CACHES[kind])()
 
 
-def test_restore_keeps_the_cached_object_because_it_may_hold_listeners() -> None:
-    book = book_with(functools.cached_property)()
-    before = book.prices
-    book.restore(list(book.snapshot()))
-    assert book.prices is before
+@pytest.mark.parametrize("kind", HARMLESS)
+def test_other_attributes_are_accepted(kind: str) -> None:
+    assert book_with(HARMLESS[kind])().asks == {}

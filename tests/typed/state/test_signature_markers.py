@@ -68,7 +68,7 @@ class Released(State):
 
 
 class Marked(State):
-    refused = ["d"]  # noqa: RUF012  # an attribute without a hint puts one more wrapper around the command
+    refused = ("d",)
     notes: dict[str, str]
 
     @command(raises=Full)

@@ -32,10 +32,11 @@ from raftfast.typed.values.encoding import MAX_STORED_DEPTH
 from raftfast.version import since
 
 from . import dispatch
+from .assignments import Assignments
 from .commands import OTHER_VERSION, CommandSpec
+from .kept_rows import KeptRows
 from .own_errors import MARK, OwnErrors
 from .plan import ClusterSchema, Plan
-from .unhinted import Mistake
 
 __all__ = ["Call", "StateInternals", "Submit", "SubmitMany"]
 
@@ -51,6 +52,8 @@ _R_co = TypeVar("_R_co", covariant=True)
 
 class _Command(Protocol):
     """What a call needs of `Command`, whose module imports this one."""
+
+    verb: bytes
 
     @property
     def owner(self) -> type: ...
@@ -72,10 +75,10 @@ class StateInternals(dispatch.Executor):
 
     __slots__ = (
         "adapt",
+        "assignments",
         "calls",
-        "check_command",
+        "kept_rows",
         "made_with",
-        "mistakes",
         "plan",
         "stand_in",
         "submit_command",
@@ -85,13 +88,12 @@ class StateInternals(dispatch.Executor):
 
     forms: ClusterSchema
 
-    def __init__(
-        self, state: object, plan: Plan, made_with: tuple[tuple[Any, ...], dict[str, Any]], mistakes: dict[str, Mistake]
-    ) -> None:
+    def __init__(self, state: object, plan: Plan, made_with: tuple[tuple[Any, ...], dict[str, Any]]) -> None:
         super().__init__(state, ClusterSchema(plan), lambda: since.LATEST_VALUES, since.LATEST_VALUES)
         self.plan = plan
         self.made_with = made_with
-        self.mistakes = mistakes
+        self.assignments = Assignments(plan)
+        self.kept_rows = KeptRows(plan)
         self.stand_in: Any = None
         """The copy on which a `restore` of the user runs. It is kept, because the class may have a finalizer."""
         self.submit_command: Submit | None = None
@@ -102,8 +104,6 @@ class StateInternals(dispatch.Executor):
         """Encodes a command while other members may have another program. None if all have the same."""
         self.writable: Container[str] = plan.fields
         """The fields that may be set between commands."""
-        self.check_command: Callable[[Any, str], Callable[[], None]] | None = None
-        """A test's check of `LargeDict`s. It is called before each command, and its result after the command."""
         self.calls = {verb: functools.partial(self._propose, spec) for verb, spec in plan.commands.items()}
         """The functions that a caller gets as attributes of the state, by command name."""
 
@@ -119,12 +119,6 @@ class StateInternals(dispatch.Executor):
     def _without_node(self) -> NodeClosed:
         return NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
 
-    def _tell_mistake(self, spec: CommandSpec, *, only_new: bool = False) -> None:
-        """A caller is told before its command is sent. Only the call that reveals a mistake is told afterwards."""
-        mistake = self.mistakes.get(spec.verb)
-        if mistake is not None and not (only_new and mistake.is_told):
-            mistake.tell()
-
     def _is_called_by_command(self) -> bool:
         if self.applying == threading.get_ident():
             return True
@@ -135,8 +129,6 @@ class StateInternals(dispatch.Executor):
         if self.applying and self._is_called_by_command():
             plain = f"{type(self.state).__name__}.{spec.verb}(self, ...)"
             raise TypeError(f"a command can't await another command: call {plain}")
-        if self.mistakes:
-            self._tell_mistake(spec)
         try:
             if self.adapt is None:
                 answer = self._answer(spec, spec.encode(args, kwargs))
@@ -159,8 +151,6 @@ class StateInternals(dispatch.Executor):
                 del error  # its traceback keeps this frame, and a cycle would wait for the garbage collector
                 raise
         else:
-            if self.mistakes:
-                self._tell_mistake(spec, only_new=True)
             if answer is None:
                 return None
             if answer[:1] != MARK:
@@ -212,8 +202,6 @@ class StateInternals(dispatch.Executor):
                     raise partly_applied(error) from error.__cause__
                 raise
             for spec, answer in zip(specs, answers, strict=True):
-                if self.mistakes:
-                    self._tell_mistake(spec, only_new=True)
                 if answer is None:
                     results.append(None)
                 elif isinstance(answer, bytes) and answer[:1] != MARK:
@@ -246,8 +234,6 @@ class StateInternals(dispatch.Executor):
                 commands = []
                 parts.append((specs, commands))
                 size = 0
-            if self.mistakes:
-                self._tell_mistake(spec)
             if self.adapt is None:
                 command = spec.encode(call.args, call.kwargs)
             else:

@@ -18,9 +18,9 @@ from typing import Any, Generic, TypedDict, TypeVar, get_args, get_origin
 
 from .builtin_types import Hook
 
-__all__ = ["MAPPED", "hook_for", "masked", "masked_command", "may_have_secret"]
+__all__ = ["MAPPED", "SECRET", "hook_for", "masked", "masked_command", "may_have_secret"]
 
-_SECRET = "$secret"
+SECRET = "$secret"
 """The only key of a stored secret. It lets tools without the program's classes mask the value."""
 
 _MASK = "**********"
@@ -42,7 +42,7 @@ _T = TypeVar("_T")
 _GENERIC_SECRET: Any = new_class(
     "stored",
     (TypedDict, Generic[_T]),  # type: ignore[index]
-    exec_body=lambda body: body.update(__annotations__={_SECRET: _T}, __module__=__name__),
+    exec_body=lambda body: body.update(__annotations__={SECRET: _T}, __module__=__name__),
 )
 
 _SECRETS = {"SecretStr": str, "SecretBytes": bytes, "Secret": Any}
@@ -127,19 +127,19 @@ def _stored_secret(kind: Any, inner: Any) -> Any:
 
 
 def _secret(kind: Any, stored: Any) -> Hook:
-    return Hook(kind, stored, lambda value: {_SECRET: value.get_secret_value()}, lambda pair: kind(pair[_SECRET]))
+    return Hook(kind, stored, lambda value: {SECRET: value.get_secret_value()}, lambda pair: kind(pair[SECRET]))
 
 
 def masked(stored: Any) -> Any:
     """Returns parsed JSON with stars in place of each secret."""
     if isinstance(stored, dict):
-        return _MASK if stored.keys() == {_SECRET} else {key: masked(each) for key, each in stored.items()}
+        return _MASK if stored.keys() == {SECRET} else {key: masked(each) for key, each in stored.items()}
     return [masked(each) for each in stored] if isinstance(stored, list) else stored
 
 
 def may_have_secret(text: str) -> bool:
     """Returns False if `masked` would change nothing in the value of this JSON."""
-    return _SECRET in text
+    return SECRET in text
 
 
 def masked_command(command: str) -> str:

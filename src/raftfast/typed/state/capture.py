@@ -1,0 +1,165 @@
+"""Writes the fields of a state together with their `details`, and gives those back to fields that were read."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Any
+
+from raftfast.typed.large_dict.form import LargeForm
+from raftfast.typed.values import codec, walk
+from raftfast.typed.values.classes import Classes
+from raftfast.typed.values.describing import MAX_NESTING, NO_DATA, Describer
+from raftfast.typed.values.details import Detail, Details
+from raftfast.typed.values.details_reading import DetailReader
+from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, packed
+from raftfast.typed.values.outlines import outline_of
+from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
+from raftfast.typed.values.shapes import CollectionShape, DictShape, Malformed, OptionalShape, PathKey, Refused
+from raftfast.typed.values.walk_kinds import Ranges
+
+__all__ = ["DETAILS", "DETAILS_DEPTH", "SHARING", "Capture", "apply_details", "can_keep", "texts_of"]
+
+DETAILS = "#"
+SHARING = "="
+"""The keys of the two lists of details. They come after the fields, and only if they have any. No field has these."""
+
+DETAILS_DEPTH = 2 * MAX_NESTING + MAX_STORED_DEPTH
+
+_GROUP = 2000
+"""The details that are turned into text in one step."""
+
+
+class Capture:
+    """One pass over fields, which must not change meanwhile. Take the `parts` of each, and then the `details`.
+
+    An item that can't be written is left out of the text of its list or dict. Any other such field has no text at all.
+    """
+
+    def __init__(self, forms: dict[str, Form], values: dict[str, Any], classes: Classes) -> None:
+        self._forms = forms
+        self._values = values
+        self._classes = classes
+        self._ranges: Ranges = {}
+        self._kept: dict[str, list[tuple[Any, Any]]] = {}
+        """The step and the value of each valid item that a `LargeDict` has as an object."""
+        self._wrong_items: dict[str, list[tuple[Any, ...]]] = {}
+        self._wrong_fields: list[str] = []
+
+    def parts(self, name: str) -> Iterable[Part] | None:
+        """Returns the text of a field, or None if it has none."""
+        form, value = self._forms[name], self._values[name]
+        if isinstance(form, LargeForm):
+            return self._rows(name, form, value)
+        writer = PieceWriter(codec, PIECE_BYTES, self._ranges)
+        shape = form.shape.inner if isinstance(form.shape, OptionalShape) else form.shape
+        if isinstance(shape, DictShape | CollectionShape) and type(value) in {dict, list}.intersection(shape.kinds):
+            self._wrong_items[name] = writer.left_out
+            return writer.fitting_parts(shape, value, MAX_STORED_DEPTH)
+        try:
+            return list(writer.parts(form.shape, value, MAX_STORED_DEPTH))
+        except Refused:
+            self._wrong_fields.append(name)
+            return None
+
+    def _rows(self, name: str, form: LargeForm, value: Any) -> Iterable[Part]:
+        kept = self._kept[name] = []
+        wrong = self._wrong_items[name] = []
+        for position, key, item in value._pages.kept_items():
+            try:
+                form.codec.encode({key: item}, MAX_STORED_DEPTH)
+            except Refused:
+                wrong.append((position, key, item))
+            else:
+                kept.append((key if type(key) in (str, int) else (position - len(wrong),), item))
+        return form.parts_without(value, {key for _, key, _ in wrong})
+
+    def details(self, constants: dict[int, Any], *, only_wrong: bool = False) -> Details:
+        """Returns what the texts don't say. Raises Undescribable.
+
+        With `only_wrong`, it has just the values that they leave out.
+        """
+        found = walk.Walk(self._ranges)
+        for name, form in () if only_wrong else self._forms.items():
+            outline = outline_of(form.shape)
+            if isinstance(form, LargeForm):
+                for step, item in self._kept.get(name, ()):
+                    found.visit(outline.item, (name, step), item)
+            elif name not in self._wrong_fields:
+                found.visit(outline, (name,), self._values[name])
+        details = Details(self._classes, constants, found)
+        for name in self._wrong_fields:
+            details.add_field(name, outline_of(self._forms[name].shape), self._values[name])
+        for name, items in self._wrong_items.items():
+            if found.first.get(id(self._values[name]), (name,)) == (name,):
+                for item in items:
+                    details.add_item(name, outline_of(self._forms[name].shape), *item)
+        details.describe_attributes()
+        return details
+
+
+def can_keep(field: Any, refused: Refused, classes: Classes) -> bool:
+    """Returns whether details can hold the item of a field that its text has refused. It tries no other item."""
+    step = refused.path[-1] if refused.path else None
+    if isinstance(step, PathKey):
+        field = field[step.key]
+    elif type(field) is list and type(step) is int:
+        field = field[step]
+    return Describer(classes, {}).attribute(field) is not NO_DATA
+
+
+def texts_of(details: Details, comma: bytes) -> Iterator[bytes]:
+    """Yields the keys and the lists of details. `comma` goes in front of the first key."""
+    for key, each in zip((DETAILS, SHARING), details.finish(), strict=True):
+        for text in _listed(key, iter(each), comma):
+            comma = b","
+            yield text
+
+
+def _listed(key: str, details: Iterator[Detail], comma: bytes) -> Iterator[bytes]:
+    start = b'%b"%b":[' % (comma, key.encode())
+    while group := list(islice(details, _GROUP)):
+        yield start + packed(json.dumps(group, ensure_ascii=False, separators=(",", ":"), check_circular=False)[1:-1])
+        start = b","
+    if start == b",":
+        yield b"]"
+
+
+def apply_details(forms: dict[str, Form], values: dict[str, Any], details: list[Any], classes: Classes) -> None:
+    """Applies parsed details to fields that nobody reads yet. Raises Unreadable."""
+    if not details:
+        return
+    large = {name: form for name, form in forms.items() if isinstance(form, LargeForm)}
+    for name, form in large.items():
+        values.setdefault(name, form.of(()))._pages.is_detached = True
+    reader = DetailReader(classes, values, {name: outline_of(form.shape) for name, form in forms.items()})
+    reader.apply(details)
+    for name, items in reader.items.items():
+        positions = [each[0] for each in items]
+        if positions != sorted(set(positions)) or not 0 <= positions[0] <= positions[-1] < len(values[name]) + len(
+            items
+        ):
+            raise Malformed("has an item that does not fit")
+        if name not in large:
+            _insert(values[name], items)
+    for name, form in large.items():
+        pages = values[name]._pages
+        live = pages.live.copy()
+        pages.live.clear()
+        if name in reader.items:
+            pages = values[name]._pages = form.with_items(pages, reader.items[name])
+        pages.keep(live)
+        pages.is_detached = False
+
+
+def _insert(container: Any, wrong: list[list[Any]]) -> None:
+    is_dict = isinstance(container, dict)
+    rest = iter(list(container.items() if is_dict else container))
+    items: list[Any] = []
+    for position, *item in wrong:
+        items += islice(rest, position - len(items))
+        items.append(item if is_dict else item[0])
+    items += rest
+    container.clear()
+    (container.update if is_dict else container.extend)(items)

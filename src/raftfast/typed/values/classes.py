@@ -1,0 +1,130 @@
+"""The classes that the details of a snapshot may name. Looking one up imports nothing."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from enum import Enum
+from typing import Any
+
+from .builtin_types import HOOKS, SHAPES
+from .encoding import Form, form_of
+from .library_types import hook_for
+from .records import FieldRule, RecordShape
+from .shapes import Unreadable, shown
+from .singles import is_stored
+
+__all__ = ["Classes", "can_make", "name_of"]
+
+_LIBRARIES = ("ipaddress", "pydantic", "pydantic_core", "re")
+
+
+def name_of(kind: type) -> str:
+    """Returns the name under which a class is stored."""
+    return kind.__name__ if kind in SHAPES else f"{kind.__module__}:{kind.__qualname__}"
+
+
+def can_make(base: Any, kind: type) -> bool:
+    """Returns whether a value of a subclass of a built-in class can be made and freed without running its code."""
+    if hasattr(kind, "__del__") or issubclass(kind, Enum):
+        return False
+    try:
+        base.__new__(kind)
+    except TypeError:  # a class of an extension
+        return False
+    return True
+
+
+def _family(base: type) -> list[type]:
+    """Returns a class and the subclasses that exist now. Of two that have the same bases, the older one is first."""
+    family = [base]
+    seen = {id(base)}
+    for kind in family:
+        new: list[type] = [each for each in list[type](type.__subclasses__(kind)) if id(each) not in seen]
+        seen.update(map(id, new))
+        family += new
+    return family
+
+
+class Classes:
+    """The records in the hints of a state, their subclasses, and the other supported classes."""
+
+    def __init__(self, forms: Iterable[Form]) -> None:
+        """If several forms have a class, the first one counts."""
+        self._records: dict[type, RecordShape | None] = {}
+        self._singles: set[type] = {*SHAPES}
+        self._named: dict[tuple[type, str], type] = {}
+        self.omitted: set[tuple[type, str]] = set()
+        """The fields that snapshots leave out during an update."""
+        for form in forms:
+            self._singles.update(hook.kind for hook in form.builder.hooks.values())
+            for record in form.builder.records:
+                if record.kind is not dict and self._records.setdefault(record.kind, record) is record:
+                    omitted = (name for name, each in record.fields.items() if each.rule is FieldRule.OMIT)
+                    self.omitted.update((record.kind, name) for name in omitted)
+        self._hinted = tuple(self._records)
+
+    def record_of(self, kind: type) -> RecordShape | None:
+        """Returns the shape of a class of records, or None.
+
+        A class that the hints don't lead to counts only if reading it runs none of its code.
+        """
+        if kind not in self._records:
+            is_hinted = issubclass(kind, self._hinted)
+            shape = None
+            if is_hinted or hasattr(kind, "__dataclass_fields__") or hasattr(kind, "__pydantic_post_init__"):
+                with suppress(TypeError):  # a field has a type that is not supported
+                    shape = form_of(kind).shape
+            is_record = isinstance(shape, RecordShape) and (is_hinted or _has_no_code(shape))
+            self._records[kind] = shape if is_record else None  # type: ignore[assignment]
+        return self._records[kind]
+
+    def is_hinted(self, kind: type) -> bool:
+        """Returns whether the hints name a class of records, or one of its bases."""
+        return issubclass(kind, self._hinted)
+
+    def is_single(self, kind: type) -> bool:
+        """Returns whether the values of a class are stored by the class alone, as a `date` or a type of `store_as`."""
+        if kind in self._singles or kind in HOOKS:
+            return True
+        return str(kind.__module__).partition(".")[0] in _LIBRARIES and hook_for(kind, kind) is not None
+
+    def named(self, base: type, name: str) -> Any:
+        """Returns a subclass that the program has defined. Raises Unreadable.
+
+        The class may have moved to another module, as that of a script does if the script is imported.
+        """
+        if (base, name) not in self._named:
+            last = name.rpartition(":")[2].rpartition(".")[2]
+            found = [kind for kind in SHAPES if name == kind.__name__ and base is object] or [
+                kind for kind in _family(base) if vars(type)["__name__"].__get__(kind) == last
+            ]
+            exact = [kind for kind in found if name_of(kind) == name]
+            if not exact and len(set(map(name_of, found))) != 1:
+                raise Unreadable(f"has a value of the class {shown(name)}, which this program has not defined")
+            self._named[base, name] = (exact or found)[-1]
+        return self._named[base, name]
+
+    def reachable(self, value: Any) -> Iterator[Any]:
+        """Yields the containers and records in a value once each, without those that only attributes lead to."""
+        seen = {}
+        left = [value]
+        while left:
+            value = left.pop()
+            if type(value) in SHAPES or id(value) in seen:
+                continue
+            seen[id(value)] = value
+            if (record := self.record_of(type(value))) is not None:
+                left += record.adapter.values(value).values()
+            elif isinstance(value, dict):
+                left += (*dict.keys(value), *dict.values(value))
+            elif isinstance(value, list | tuple | set | frozenset | deque):
+                left += value
+            yield value
+
+
+def _has_no_code(shape: RecordShape) -> bool:
+    kind = shape.kind
+    has_setter = not all(is_stored(kind, name) for name in shape.adapter.names)
+    return not (shape.adapter.derive or has_setter or hasattr(kind, "__del__") or hasattr(kind, "_sa_class_manager"))

@@ -1,0 +1,139 @@
+"""Tells the attributes that a record's own code gives it, as in `__post_init__`, from those that a command has set."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple, TypeAlias
+
+from . import walk
+from .classes import Classes
+from .describing import NO_DATA, SCALARS, Describer
+from .hints import MAX_STORED_DEPTH
+from .pieces import codec_of
+from .shapes import ABSENT, Refused
+from .walk_kinds import Path
+
+__all__ = ["Attributes", "Constant", "Derived", "LiveRecords"]
+
+Attributes: TypeAlias = dict[tuple[Path, str], Any]
+"""The descriptions of attributes, by the path of their record and their name."""
+
+
+class Constant(NamedTuple):
+    """Stands for the description of a constant of the program. Code that derives an attribute gives the same object."""
+
+    identity: int
+
+
+def _is_same(first: Any, second: Any) -> bool:
+    kind = type(first)
+    return kind is type(second) and (first == second if kind in (str, int) else repr(first) == repr(second))
+
+
+class Derived:
+    """Compares the attributes of values with those of their copies."""
+
+    def __init__(self, classes: Classes, constants: dict[int, Any]) -> None:
+        self.classes = classes
+        self._constants = constants
+
+    def described(self, describer: Describer, value: Any) -> Any:
+        """Returns the description of an attribute, a `Constant`, or NO_DATA."""
+        if type(value) in SCALARS:
+            return value
+        return Constant(id(value)) if id(value) in self._constants else describer.attribute(value)
+
+    def of(self, found: walk.Walk, places: dict[int, Path], *, step: int = 1) -> Attributes:
+        """Returns the attributes that a walk has found."""
+        describer = Describer(self.classes, places, step=step)
+        return {(path, name): self.described(describer, value) for path, name, value, _ in found.attributes}
+
+    def changed(self, own: Attributes, outline: walk.Outline, path: Path, copy: Any, *, step: int = 1) -> Attributes:
+        """Returns the attributes of a value that its `copy` lacks or has otherwise. One that only it has is ABSENT.
+
+        Leaves out those that are no data, and those that differ from copy to copy, as the time does.
+        """
+        fresh = self._in(outline, path, copy, step)
+        changed = {key: each for key, each in own.items() if not _is_same(each, fresh.get(key, ABSENT))}
+        changed |= {key: ABSENT for key, each in fresh.items() if key not in own and each is not NO_DATA}
+        if changed.keys().isdisjoint(fresh):
+            again = fresh
+        else:
+            again = self._in(outline, path, codec_of(outline.shape).copy(copy, MAX_STORED_DEPTH), step)
+        return {
+            key: each
+            for key, each in changed.items()
+            if each is not NO_DATA and _is_same(fresh.get(key, ABSENT), again.get(key, ABSENT))
+        }
+
+    def changed_in(self, outline: walk.Outline, value: Any) -> tuple[walk.Walk, Attributes]:
+        """Walks a valid value, and returns what `changed` does for it."""
+        found = walk.Walk()
+        found.visit(outline, (), value)
+        if not found.attributes:
+            return found, {}
+        copy = codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
+        return found, self.changed(self.of(found, found.first), outline, (), copy)
+
+    def _in(self, outline: walk.Outline, path: Path, value: Any, step: int) -> Attributes:
+        found = walk.Walk()
+        found.visit(outline, path, value)
+        return self.of(found, found.first, step=step)
+
+
+class _Before(NamedTuple):
+    """A value as a command first saw it."""
+
+    value: Any
+    found: walk.Walk
+    text: bytes
+    by_path: Attributes
+    by_identity: Attributes
+    """Here, the description of a reference stays the same if the command moves the parts of the value."""
+
+
+class LiveRecords:
+    """Watches the values that one command takes from a `LargeDict`, or puts there.
+
+    A row is read anew for each command, so a derived attribute follows the fields. That ends once a command changes
+    the attribute itself.
+    """
+
+    def __init__(self, derived: Derived) -> None:
+        self._derived = derived
+        self._before: dict[int, _Before] = {}
+
+    def remember(self, outline: walk.Outline, value: Any) -> None:
+        """Call it before the command can change the value."""
+        found = walk.Walk()
+        found.visit(outline, (), value)
+        if found.attributes and id(value) not in self._before:
+            try:
+                text = codec_of(outline.shape).encode(value, MAX_STORED_DEPTH)
+            except Refused:  # then nothing counts as derived
+                return
+            by_path = self._derived.of(found, found.first)
+            self._before[id(value)] = _Before(value, found, text, by_path, self._by_identity(found, found))
+
+    def _by_identity(self, found: walk.Walk, before: walk.Walk) -> Attributes:
+        by_path = self._derived.of(found, {each: (each,) for each in before.first})
+        return {((id(record),), name): by_path[path, name] for path, name, _, record in found.attributes}
+
+    def has_changed(self, outline: walk.Outline, value: Any) -> bool:
+        """Returns whether a valid value has an attribute that a command has set, and that its text would lose."""
+        before = self._before.get(id(value))
+        found, changed = self._derived.changed_in(outline, value)
+        keys = [((id(record),), name) for path, name, _, record in found.attributes if (path, name) in changed]
+        if not keys or before is None:
+            return bool(keys)
+        now = self._by_identity(found, before.found)
+        if not all(_is_same(now[key], before.by_identity.get(key, ABSENT)) for key in keys):
+            return True
+        copy = codec_of(outline.shape).decode(before.text, MAX_STORED_DEPTH)
+        earlier = self._derived.changed(before.by_path, outline, (), copy)
+        return any(each is not ABSENT for each in earlier.values())
+
+    def forget(self, values: Iterable[Any] | None = None) -> None:
+        """Drops its references to these values, or to all."""
+        for key in list(self._before) if values is None else map(id, values):
+            self._before.pop(key, None)

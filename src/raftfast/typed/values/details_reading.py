@@ -1,0 +1,388 @@
+"""Gives the `details` back to values that were just read.
+
+It imports nothing. Only records in the hints, their subclasses, and the functions of `store_as` run their own code.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable
+from enum import Enum, Flag
+from functools import partial
+from inspect import getattr_static, ismemberdescriptor
+from typing import Any
+
+from . import walk
+from .classes import Classes, can_make
+from .describing import BASES, SCALARS, Factory, base_of
+from .encoding import form_of
+from .library_types import SECRET
+from .outlines import attributes_of, outline_of, part_of, possible
+from .records import RecordShape
+from .shapes import ABSENT, DictLike, Malformed, Unreadable, shown
+from .walk_kinds import Kind
+
+__all__ = ["DetailReader"]
+
+_ORDER = {"value": 0, "class": 0, "same": 1}
+"""These kinds replace objects, so they come before all that refer to objects."""
+
+_set = object.__setattr__
+
+
+class DetailReader:
+    """Changes fields that nobody else reads yet."""
+
+    def __init__(self, classes: Classes, fields: dict[str, Any], outlines: dict[str, walk.Outline]) -> None:
+        self._classes = classes
+        self._fields = fields
+        self._outlines = outlines
+        self._keys: dict[int, tuple[Any, list[Any]]] = {}
+        self._numbered: dict[int, Any] = {}
+        self._moved: dict[str, Any] = {}
+        """The new first place of each shared value whose first place was in a field that this program has deleted."""
+        self._shared: set[int] = set()
+        self._outdated: dict[int, tuple[int, Any]] = {}
+        """The records with code of their own in which a part was replaced, each with the depth of that part."""
+        self._attributes: list[tuple[Any, str, Any]] = []
+        self.items: dict[str, list[list[Any]]] = {}
+        """The position, the key if any, and the value of each item that the caller must still add to its field."""
+
+    def apply(self, details: list[Any]) -> None:
+        """Applies stored details. Raises Unreadable."""
+        try:
+            for kind, path, *data in sorted(details, key=lambda detail: _ORDER.get(detail[0], len(_ORDER))):
+                self._apply(kind, path, data)
+            for _, record in sorted(self._outdated.values(), key=lambda each: each[0]):
+                self._derive(record)
+            for value, name, attribute in self._attributes:
+                self._set_attribute(value, name, attribute)
+        except Unreadable:
+            raise
+        except (LookupError, TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:
+            raise Malformed(f"has a detail that does not fit ({type(error).__name__})") from None
+
+    def _apply(self, kind: str, path: list[Any], data: list[Any]) -> None:
+        if kind in ("field", "item"):
+            self._add(kind, *path, *data)
+            return
+        value = self._at(path)
+        if kind == "same":
+            if value is not ABSENT:
+                self._share(path, value, *data)
+        elif kind == "attribute":
+            name, description = data
+            self._attributes.append((value, name, self._built(description)))
+        elif kind == "no attribute":
+            self._attributes.append((value, *data, ABSENT))
+        elif kind == "keys":
+            outline = self._outline_at(path)
+            hint = part_of(outline, value, None, is_key=isinstance(value, dict | DictLike))
+            self._replace_keys(path, value, [self._built(each, hint) for each in data[0]])
+        elif kind not in _ORDER:
+            raise Malformed("has a detail of an unknown kind")
+        elif kind == "value" and value is not ABSENT:
+            self._put(self._fields, path, self._built(*data))
+        elif value is not ABSENT and not isinstance(value, DictLike):
+            new = self._empty(base_of(value), *data)
+            self._put(self._fields, path, _filled(new, base_of(value), value))
+
+    def _add(self, kind: str, name: str, *data: Any) -> None:
+        outline = self._outlines.get(name)
+        if outline is None:
+            raise Unreadable(f"has the field {shown(name)}, which this version of the program lacks")
+        if kind == "field":
+            (description,) = data
+            if isinstance(self._fields.get(name), DictLike):
+                raise Unreadable(f"has a value in {name} that can't be a LargeDict")
+            self._fields[name] = self._built(description, outline)
+            return
+        position, *item = data
+        field = self._fields[name]
+        is_dict = isinstance(field, dict | DictLike)
+        if type(position) is not int or len(item) != 1 + is_dict or not (is_dict or type(field) is list):
+            raise Malformed("has an item that does not fit")
+        hints = [part_of(outline, {}, None, is_key=True), part_of(outline, {} if is_dict else [], None)]
+        built = list(map(self._built, item, hints[-len(item) :]))
+        hash(built[0] if is_dict else None)
+        self.items.setdefault(name, []).append([position, *built])
+
+    def _share(self, path: list[Any], value: Any, first: list[Any]) -> None:
+        shared = self._at(first)
+        if shared is ABSENT:
+            shared = self._moved.setdefault(repr(first), value)
+        if isinstance(shared, DictLike) or isinstance(value, DictLike):
+            raise Unreadable("has a dict that is in another place too, so it can't be a LargeDict")
+        if base_of(shared) is not base_of(value) or (base_of(value) is None and type(shared) is not type(value)):
+            raise Unreadable("has one object in two places, and the type of one has changed")
+        self._shared.add(id(shared))
+        self._put(self._fields, path, shared)
+
+    def _replace_keys(self, path: list[Any], value: Any, keys: list[Any]) -> None:
+        self._keys.pop(id(value), None)
+        if isinstance(value, dict):
+            base: Any = OrderedDict if isinstance(value, OrderedDict) else dict
+            items = dict(zip(keys, base.values(value), strict=True))
+            base.clear(value)
+            _filled(value, dict, items)
+        elif isinstance(value, set):
+            set.clear(value)
+            set.update(value, keys)
+        elif isinstance(value, frozenset):
+            value = frozenset.__new__(type(value), keys)
+        else:  # this program has deleted the field, or has made it a `LargeDict`, whose keys have their hint's class
+            return
+        self._put(self._fields, path, value)
+
+    # ------------------------------------------------------------------ paths
+
+    def _at(self, path: list[Any]) -> Any:
+        """Returns the value at a path, or ABSENT if this program has deleted a field on the way."""
+        name, *steps = path
+        value = self._fields.get(name, ABSENT) if name in self._outlines else ABSENT
+        for step in steps:
+            value = self._part(value, step)
+        return value
+
+    def _outline_at(self, path: list[Any]) -> walk.Outline | None:
+        outline = self._outlines.get(path[0])
+        for at in range(1, len(path)):
+            outline = part_of(outline, self._at(path[:at]), path[at])
+        return outline
+
+    def _part(self, value: Any, step: Any) -> Any:
+        if type(value) is list:
+            return value[step]
+        if type(value) is not dict and (record := self._classes.record_of(type(value))) is not None:
+            return record.adapter.values(value).get(step, ABSENT)
+        if isinstance(value, DictLike):
+            return value[self._key(value, step)]  # type: ignore[index]
+        if isinstance(value, dict):
+            return dict.get(value, self._key(value, step), ABSENT)
+        if value is ABSENT:
+            return ABSENT
+        if (base := base_of(value)) not in (list, tuple, deque):
+            raise Malformed("has a detail for a part that does not exist")
+        return base.__getitem__(value, step)
+
+    def _key(self, items: Any, step: Any) -> Any:
+        if type(step) is not list:
+            return step
+        if id(items) not in self._keys:
+            self._keys[id(items)] = items, list(items)
+        return self._keys[id(items)][1][step[0]]
+
+    def _put(self, value: Any, path: list[Any], new: Any) -> Any:
+        """Returns the value with `new` at a path in it. That is another object only if the value is a tuple."""
+        step, *rest = path
+        record = None if type(value) in (dict, list) else self._classes.record_of(type(value))
+        if record is not None and record.adapter.derive is not None:
+            self._outdated[id(value)] = len(path), value
+        if rest:
+            part = self._part(value, step)
+            if (new := self._put(part, rest, new)) is part:
+                return value
+        if record is not None:
+            return record.adapter.fill(value, record.adapter.values(value) | {step: new})
+        if isinstance(value, tuple):
+            return tuple.__new__(type(value), (*value[:step], new, *value[step + 1 :]))
+        if isinstance(value, DictLike):
+            value[self._key(value, step)] = new  # type: ignore[index]
+        elif isinstance(value, dict):
+            dict.__setitem__(value, self._key(value, step), new)
+        else:
+            base_of(value).__setitem__(value, step, new)
+        return value
+
+    # ------------------------------------------------------------------ attributes
+
+    def _set_attribute(self, value: Any, name: str, attribute: Any) -> None:
+        """Sets it past any code of the class, or deletes it."""
+        kind = type(value)
+        if value is ABSENT or kind in BASES.values() or isinstance(value, DictLike):  # a release has changed the hint
+            return
+        is_own = self._classes.record_of(kind) is not None or (base_of(value) and not isinstance(value, Enum))
+        if not is_own or name.startswith("__"):
+            raise Malformed("has an attribute that can't be set")
+        found = getattr_static(kind, name, None)
+        if name in getattr(kind, "__private_attributes__", ()):
+            if attribute is ABSENT:
+                value.__pydantic_private__.pop(name, None)
+            else:
+                value.__pydantic_private__[name] = attribute
+        elif not (ismemberdescriptor(found) or (kind.__dictoffset__ and not hasattr(type(found), "__get__"))):
+            return  # a release has made it a property, or has given the class slots
+        elif attribute is not ABSENT:
+            _set(value, name, attribute)
+        elif ismemberdescriptor(found):
+            object.__delattr__(value, name)
+        else:
+            vars(value).pop(name, None)
+
+    def _derive(self, record: Any) -> None:
+        """Runs the code that gives a record its attributes, and undoes what that does to the fields."""
+        shape: Any = self._classes.record_of(type(record))
+        undo = [self._undoing(each) for each in self._classes.reachable(record)]
+        try:
+            shape.adapter.derive(record, shape.adapter.values(record))
+        except (MemoryError, RecursionError):
+            raise
+        except Exception:  # a check can't refuse what is stored already
+            pass
+        for step in filter(None, undo):
+            step()
+
+    def _undoing(self, value: Any) -> Callable[[], object] | None:
+        """Returns a function that gives a record or container its present parts again."""
+        if (shape := self._classes.record_of(type(value))) is not None:
+            fields = shape.adapter.values(value)
+            if id(value) in self._shared:  # its first place has given it its attributes
+                self._attributes[:0] = [(value, *each) for each in attributes_of(shape, value).items()]
+            return None if ABSENT in map(_identity, fields.values()) else partial(shape.adapter.fill, value, fields)
+        base = base_of(value)
+        if base not in (dict, list, set, deque):
+            return None
+        return partial(_refill, value, base, dict(value) if base is dict else list(value))
+
+    # ------------------------------------------------------------------ descriptions
+
+    def _built(self, description: Any, outline: walk.Outline | None = None) -> Any:
+        """Returns the value that a `Describer` has described."""
+        if type(description) in SCALARS:
+            return description
+        if type(description) is not dict:
+            raise Malformed("has a value that does not fit")
+        if SECRET in description:
+            return self._built(description[SECRET], outline)
+        if "again" in description:
+            return self._numbered[description["again"]]
+        if "at" in description:
+            value = self._at(description["at"])
+            if value is ABSENT or isinstance(value, DictLike):
+                raise Unreadable("refers to an object in a field that this version of the program has changed")
+            return value
+        if "enum" in description:
+            kind = self._class(description, "enum", Enum, outline)
+            if "bits" in description and issubclass(kind, Flag):
+                return kind(description["bits"])
+            if description["name"] not in kind.__members__:
+                raise Unreadable(f"has {kind.__name__}.{shown(description['name'])}, which this program lacks")
+            return kind.__members__[description["name"]]
+        if "type" in description:
+            kind = self._class(description, "type", object, outline)
+            if not self._classes.is_single(kind):
+                raise Unreadable(f"has a {shown(kind.__name__)}, which is no supported type")
+            return self._noted(description, form_of(kind).read(description["text"]))
+        value = self._record(description, outline) if "record" in description else self._built_in(description, outline)
+        for name, each in description.get("attributes", {}).items():
+            self._attributes.append((value, name, self._built(each)))
+        return value
+
+    def _noted(self, description: dict[str, Any], value: Any) -> Any:
+        if "number" in description:
+            self._numbered[description["number"]] = value
+        return value
+
+    def _class(self, description: dict[str, Any], key: str, base: type, outline: walk.Outline | None) -> Any:
+        """Returns the class of a value. A release may have renamed the one that the hint of its place names."""
+        kinds = (Kind.RECORD,) if key == "record" else (Kind.SINGLE, Kind.TIME, Kind.CHOICE, Kind.CLOSED)
+        hinted = [each.cls for each in possible(outline) if each.kind in kinds and issubclass(each.cls, base)]
+        if len(hinted) > 1:
+            hinted = [each for each in hinted if description[key].endswith((f":{each.__name__}", f".{each.__name__}"))]
+        if description.get("is_hinted") and len(hinted) == 1:
+            return hinted[0]
+        return self._classes.named(base, description[key])
+
+    def _record(self, description: dict[str, Any], outline: walk.Outline | None) -> Any:
+        """`RecordShape.make` would take each field for what its hint says."""
+        kind = self._class(description, "record", object, outline)
+        own = next((each for each in possible(outline) if each.cls is kind and each.kind == Kind.RECORD), None)
+        shape: RecordShape | None = self._classes.record_of(kind) if own is None else own.shape
+        stored = description["fields"]
+        if shape is None or not (self._classes.is_hinted(kind) or stored.keys() == shape.fields.keys()):
+            raise Unreadable(f"has a {shown(kind.__name__)} that this version of the program can't read")
+        own = own or outline_of(shape)
+        record = self._noted(description, shape.adapter.new())  # before its fields, which may refer to it
+        values = {}
+        for name, each in stored.items():
+            if name in shape.fields:
+                values[name] = self._built(each, own.parts[own.names.index(name)] if name in own.names else None)
+            else:
+                shape.skip(name, _as_text(each))
+        values = {name: values[name] if name in values else each.missing() for name, each in shape.fields.items()}
+        record = self._noted(description, shape.adapter.fill(record, values))
+        if shape.adapter.derive is not None:
+            self._derive(record)
+        return record
+
+    def _built_in(self, description: dict[str, Any], outline: walk.Outline | None) -> Any:
+        (name,) = BASES.keys() & description.keys()
+        base, stored = BASES[name], description[name]
+        value = self._noted(description, self._empty(base, description))
+        if base is deque:
+            deque.__init__(value, (), description["maxlen"])
+        if base not in (dict, list, tuple, set, frozenset, deque):
+            if type(plain := self._built(stored)) is not base:
+                raise Malformed("has a value that does not fit")
+            return _filled(value, base, plain)
+        if base is not dict:
+            parts = [self._built(each, part_of(outline, value, at)) for at, each in enumerate(list.__iter__(stored))]
+            return _filled(value, base, parts)
+        items = {}
+        key_hint = part_of(outline, value, None, is_key=True)
+        for described_key, item in zip(stored[::2], stored[1::2], strict=True):
+            key = self._built(described_key, key_hint)
+            items[key] = self._built(item, part_of(outline, value, key))
+        return _filled(value, dict, items)
+
+    def _empty(self, base: Any, description: dict[str, Any]) -> Any:
+        """Returns an empty value of a built-in class, or of the subclass that is described. It runs no constructor."""
+        kind = self._classes.named(base, description["class"]) if "class" in description else base
+        if not can_make(base, kind):
+            raise Unreadable(f"has a {shown(kind.__name__)}, which is no supported type")
+        value = base.__new__(kind)
+        if "default" in description and isinstance(value, defaultdict):
+            factory = Factory(partial(_default, self._classes), description["default"])
+            factory()  # a command must not be the first to fail
+            vars(defaultdict)["default_factory"].__set__(value, factory)
+        return value
+
+
+def _default(classes: Classes, description: Any) -> Any:
+    fields: dict[str, Any] = {}
+    reader = DetailReader(classes, fields, {"": outline_of(form_of(Any).shape)})
+    reader.apply([["field", [""], description]])
+    return fields[""]
+
+
+def _identity(value: Any) -> Any:
+    return value if value is ABSENT else None
+
+
+def _filled(empty: Any, base: Any, content: Any) -> Any:
+    """Returns a value with this content, past the methods of a subclass. It is `empty` itself if that is mutable."""
+    if isinstance(empty, OrderedDict):
+        for key, item in content.items():
+            OrderedDict.__setitem__(empty, key, item)
+    elif base in (dict, set):
+        base.update(empty, content)
+    elif base in (list, deque):
+        base.extend(empty, content)
+    else:
+        return base.__new__(type(empty), content)
+    return empty
+
+
+def _refill(container: Any, base: Any, content: Any) -> None:
+    (OrderedDict if isinstance(container, OrderedDict) else base).clear(container)
+    _filled(container, base, content)
+
+
+def _as_text(description: Any) -> Any:
+    """Returns the parsed text of a usual default, so that a release may delete such a field."""
+    if type(description) is not dict:
+        return description
+    if "dict" in description:
+        return description["dict"] or {}
+    found = [description[key] for key in ("list", "tuple", "set", "frozenset", "text", "name") if key in description]
+    return found[0] if found else description

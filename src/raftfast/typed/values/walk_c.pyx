@@ -1,0 +1,382 @@
+# cython: language_level=3, binding=True, auto_pickle=False, annotation_typing=False
+"""`Walk`, which finds what the text of a value would lose. Its pure twin `walk_py` explains each name."""
+
+# Reading an attribute may run any code, and `give_way` lets other threads run. So each loop holds its item, and the
+# step to it. That one reference and the container's are all that a value has if it is in one place: see `look_at`.
+
+cimport cython
+from cpython.dict cimport PyDict_Next
+from cpython.long cimport PyLong_AsLongLongAndOverflow
+from cpython.object cimport Py_TYPE, PyObject, PyTypeObject
+from cpython.ref cimport Py_INCREF
+from cpython.tuple cimport PyTuple_New, PyTuple_SET_ITEM
+
+from . import shapes as _shapes
+from . import walk_kinds as _kinds
+
+__all__ = ["Outline", "Walk"]
+
+cdef extern from "Python.h":
+    Py_ssize_t Py_REFCNT(PyObject* value)
+
+cdef enum:
+    OPTIONAL, UNION, SINGLE, TIME, CHOICE, CLOSED, ITEMS, FIXED, SET, DICT, KEYED, RECORD  # as in `Kind`
+    ALONE = 2
+    MAX_STEPS = 140
+    VALUES_IN_A_ROW = 4096
+
+cdef int MAX_DEPTH = _kinds.MAX_DEPTH
+cdef int SAFE_DEPTH = _kinds.SAFE_DEPTH
+cdef object ABSENT = _shapes.ABSENT
+cdef object give_way = _kinds.give_way
+cdef object has_usual_zone = _kinds.has_usual_zone
+cdef tuple NO_STEPS = ()
+
+include "include/attributes.pxi"
+
+
+@cython.final
+cdef class Outline:
+    """A shape, prepared for a walk. `outlines` fills it."""
+
+    cdef readonly object shape
+    cdef public int kind
+    cdef public object cls, choose, attributes
+    cdef public bint is_mutable, derives
+    cdef public frozenset accepted, usual
+    cdef public Outline key, item
+    cdef public tuple parts, names, reads
+    cdef public dict by_class
+    cdef public Py_ssize_t count
+
+    def __cinit__(self, shape):
+        self.shape = shape
+        self.kind = CLOSED
+        self.accepted = frozenset()
+        self.parts = self.names = self.reads = ()
+        self.by_class = {}
+        self.count = -1
+
+
+cdef inline object id_of(object value):
+    return <size_t><void*>value
+
+
+@cython.final
+cdef class Walk:
+    """Looks once at each part of some values. They must not change meanwhile, and may have any type."""
+
+    cdef readonly dict first
+    cdef readonly list shared, odd, keyed, attributes, deriving
+    cdef dict ranges
+    cdef list copies
+    cdef bint is_unchecked, is_busy
+    cdef int in_key, in_deriving, depth
+    cdef unsigned int seen
+    cdef tuple start
+    """The path of the value at which the walk began."""
+    cdef PyObject* steps[MAX_STEPS]
+    """The further steps. For NULL, `numbers` has an index, or the complement of a position."""
+    cdef Py_ssize_t numbers[MAX_STEPS]
+
+    def __cinit__(self, dict ranges=None):
+        self.ranges = ranges or None
+        self.reset()
+
+    cdef int reset(self) except -1:
+        self.first = {}
+        self.shared, self.odd, self.keyed, self.attributes, self.deriving, self.copies = [], [], [], [], [], []
+        return 0
+
+    cdef inline int begin(self, tuple path) except -1:
+        if self.is_busy:
+            raise RuntimeError("a walk can't begin inside itself")
+        self.is_busy = True
+        self.start = path
+        self.depth = self.in_key = self.in_deriving = 0
+        self.is_unchecked = False
+        return 0
+
+    cdef inline bint has_findings(self):
+        return bool(self.shared) or bool(self.odd) or bool(self.keyed) or bool(self.attributes)
+
+    cdef inline int forget(self) except -1:
+        self.is_busy = False
+        return self.reset() if self.first or self.has_findings() else 0
+
+    def visit(self, Outline outline not None, tuple path not None, value):
+        """Walks a value that may be held elsewhere too. Returns whether it is mutable, or has a mutable part."""
+        self.begin(path)
+        try:
+            return self.look(outline, value, True)
+        finally:
+            self.is_busy = False
+
+    def visit_item(self, Outline outline not None, tuple path not None, dict items not None, key):
+        """Does that for a value of a dict. The reference of that dict does not count."""
+        value = items[key]
+        self.begin(path)
+        try:
+            return self.look(outline, value, Py_REFCNT(<PyObject*>value) > ALONE)
+        finally:
+            self.is_busy = False
+
+    def are_plain(self, Outline outline not None, dict items not None):
+        """Returns whether a walk of the values of a dict finds nothing at all. Remembers nothing."""
+        self.begin(NO_STEPS)
+        try:
+            for value in items.values():
+                self.look_at(outline, value, NULL, 0)
+            return not (self.first or self.has_findings())
+        finally:
+            self.forget()
+
+    def can_assign(self, Outline outline not None, value, dict fields not None, dict constants not None):
+        """Returns True if a value is surely valid, is none of the fields, and holds nothing odd and no constant.
+
+        Remembers nothing.
+        """
+        if constants and id_of(value) in constants:
+            return False
+        for each in fields.values():
+            if each is value:
+                return False
+        self.begin(NO_STEPS)
+        try:
+            self.look(outline, value, False)
+            if self.is_unchecked or self.has_findings():
+                return False
+            if constants:
+                for key in self.first:
+                    if key in constants:
+                        return False
+            return True
+        finally:
+            self.forget()
+
+    cdef tuple path(self):
+        cdef Py_ssize_t at, count = len(self.start)
+        cdef tuple path = PyTuple_New(count + self.depth)
+        for at in range(count + self.depth):
+            if at < count:
+                step = self.start[at]
+            elif self.steps[at - count] != NULL:
+                step = <object>self.steps[at - count]
+            elif self.numbers[at - count] >= 0:
+                step = self.numbers[at - count]
+            else:
+                step = (~self.numbers[at - count],)
+            Py_INCREF(step)
+            PyTuple_SET_ITEM(path, at, step)
+        return path
+
+    cdef inline bint look_at(self, Outline outline, value, PyObject* step, Py_ssize_t number) except -1:
+        """Takes a part. The caller must hold it in exactly one variable, or sharing would go unnoticed."""
+        cdef bint found
+        if outline.kind == SINGLE and type(value) is outline.cls and type(value) is not int:
+            return False
+        self.steps[self.depth] = step
+        self.numbers[self.depth] = number
+        self.depth += 1
+        found = self.look(outline, value, Py_REFCNT(<PyObject*>value) > ALONE)
+        self.depth -= 1
+        return found
+
+    cdef bint look(self, Outline outline, value, bint is_held) except -1:
+        cdef bint found
+        cdef Py_ssize_t count
+        if outline.kind == OPTIONAL:
+            return value is not None and self.look(<Outline?>outline.item, value, is_held)
+        if outline.kind == UNION:
+            chosen = outline.by_class.get(type(value))
+            if chosen is None:
+                chosen = outline.choose(value)
+            return self.note_odd(outline, value) if chosen is None else self.look(<Outline?>chosen, value, is_held)
+        if outline.kind < CLOSED:
+            return False if self.is_exact(outline, value) else self.note_odd(outline, value)
+        if not is_held or self.in_key or outline.cls is frozenset:
+            return self.look_into(outline, value)
+        key = id_of(value)
+        path = self.path()
+        count = len(self.first)
+        first = self.first.setdefault(key, path)
+        if len(self.first) == count:
+            self.shared.append((path, first))
+            return True
+        found = self.look_into(outline, value)
+        if not found:
+            del self.first[key]
+        return found
+
+    cdef inline bint is_exact(self, Outline outline, value) except -1:
+        cdef int overflow = 0
+        if outline.kind == CHOICE:
+            return (value if type(value) is str else id_of(value)) in outline.accepted
+        if type(value) is int:
+            PyLong_AsLongLongAndOverflow(value, &overflow)
+            self.is_unchecked |= overflow != 0
+        if type(value) is outline.cls:
+            return outline.kind == SINGLE or value.tzinfo is None or has_usual_zone(value)
+        return type(value) in outline.accepted
+
+    cdef bint note_odd(self, Outline outline, value) except -1:
+        self.odd.append((self.path(), outline, value))
+        return False
+
+    cdef bint look_into(self, Outline outline, value) except -1:
+        cdef int kind = outline.kind
+        cdef Py_ssize_t at, depth = len(self.start) + self.depth
+        cdef bint found = outline.is_mutable
+        self.is_unchecked |= kind == CLOSED or depth > SAFE_DEPTH
+        if depth > MAX_DEPTH:
+            return self.note_odd(outline, value)
+        self.seen += 1
+        if self.seen % VALUES_IN_A_ROW == 0:
+            give_way()
+        if type(value) is not outline.cls and type(value) not in outline.accepted:
+            self.note_odd(outline, value)
+            if kind == DICT and isinstance(value, _shapes.DictLike):
+                value = dict(value.items())
+                self.copies.append(value)
+            if kind == RECORD or not isinstance(value, outline.cls):
+                return True
+        if kind == RECORD:
+            return self.look_into_record(outline, value)
+        if kind == ITEMS:
+            found |= self.look_into_items(outline, value)
+        elif kind == FIXED:
+            if len(value) != len(outline.parts):
+                return self.note_odd(outline, value)
+            for at in range(len(outline.parts)):
+                item = value[at]
+                found |= self.look_at(<Outline?>outline.parts[at], item, NULL, at)
+        elif kind == SET:
+            found |= self.look_at_keys(outline, <Outline?>outline.item, value)
+        elif kind == DICT:
+            self.look_at_keys(outline, <Outline?>outline.key, value)
+            self.look_into_dict(outline, value)
+        elif kind == KEYED:
+            self.look_into_keyed(outline, value)
+        return found
+
+    cdef inline list ranges_of(self, Outline outline, container):
+        """Returns None if all items are in doubt."""
+        found = None if self.ranges is None else self.ranges.get(id_of(container))
+        return <list?>found[2] if found is not None and found[1] is outline.shape else None
+
+    cdef bint look_into_items(self, Outline outline, items) except -1:
+        cdef Outline inner = <Outline?>outline.item
+        cdef list ranges = self.ranges_of(outline, items)
+        cdef Py_ssize_t start, stop, left_out, at = 0
+        cdef bint found = False
+        if ranges is None:
+            for item in items:
+                found |= self.look_at(inner, item, NULL, at)
+                at += 1
+            return found
+        for start, stop, left_out in ranges:
+            for at in range(start, stop):
+                item = items[at]
+                found |= self.look_at(inner, item, NULL, at - left_out)
+        return found
+
+    cdef list keys_in_doubt(self, Outline outline, container):
+        """Returns the keys that may have details, each followed by its position in the text. None stands for all."""
+        cdef list keys, ranges = self.ranges_of(outline, container)
+        cdef Py_ssize_t start, stop, left_out, at = 0, place = 0
+        cdef PyObject* key
+        if ranges is None or type(container) is not dict:
+            return None
+        keys = []
+        for start, stop, left_out in ranges:
+            while at < stop and PyDict_Next(container, &place, &key, NULL):
+                if at >= start:
+                    keys.append(<object>key)
+                    keys.append(at - left_out)
+                at += 1
+        return keys
+
+    cdef inline int look_at_pair(self, Outline inner, key, item, Py_ssize_t at) except -1:
+        return self.look_at(inner, item, <PyObject*>key if type(key) is str or type(key) is int else NULL, ~at)
+
+    cdef int look_into_dict(self, Outline outline, items) except -1:
+        cdef Outline inner = <Outline?>outline.item
+        cdef list keys = self.keys_in_doubt(outline, items)
+        cdef Py_ssize_t at = 0
+        if keys is not None:
+            for at in range(0, len(keys), 2):
+                key = keys[at]
+                item = items[key]
+                self.look_at_pair(inner, key, item, keys[at + 1])
+        elif type(items) is dict:
+            for key, item in (<dict>items).items():
+                self.look_at_pair(inner, key, item, at)
+                at += 1
+        else:
+            for key in items:
+                item = items[key]
+                self.look_at_pair(inner, key, item, at)
+                at += 1
+        return 0
+
+    cdef bint look_at_keys(self, Outline outline, Outline inner, container) except -1:
+        cdef Py_ssize_t odd = len(self.odd), attributes = len(self.attributes)
+        cdef list keys = self.keys_in_doubt(outline, container)
+        cdef bint found = False
+        self.in_key += 1
+        for key in container if keys is None else keys[::2]:
+            found |= self.look_at(inner, key, NULL, 0)
+        self.in_key -= 1
+        if not self.in_key and (found or len(self.odd) != odd or len(self.attributes) != attributes):
+            del self.odd[odd:]
+            del self.attributes[attributes:]
+            self.keyed.append((self.path(), outline, container))
+        return found
+
+    cdef int look_into_keyed(self, Outline outline, items) except -1:
+        cdef Py_ssize_t at, present = 0
+        cdef bint lacks = False
+        for name in outline.names:
+            if name in items:
+                present += 1
+            elif name not in outline.accepted:
+                lacks = True
+        if lacks or present != len(items):
+            self.note_odd(outline, items)
+        for at in range(len(outline.names)):
+            name = outline.names[at]
+            item = items.get(name, ABSENT)
+            if item is not ABSENT:
+                self.look_at(<Outline?>outline.parts[at], item, <PyObject*>name, 0)
+        return 0
+
+    cdef bint look_into_record(self, Outline outline, record) except -1:
+        cdef Py_ssize_t at, start = len(self.attributes)
+        cdef bint found = outline.is_mutable
+        self.in_deriving += outline.derives
+        for at in range(len(outline.parts)):
+            name = outline.names[at]
+            item = getattr(record, outline.reads[at], ABSENT)
+            found |= self.look_at(<Outline?>outline.parts[at], item, <PyObject*>name, 0)
+        if not (self.in_key and self.in_deriving):
+            self.note_attributes(outline, record)
+        self.in_deriving -= outline.derives
+        if outline.derives and not self.in_deriving and len(self.attributes) > start:
+            last = <tuple>self.attributes[len(self.attributes) - 1]
+            path = last[0] if len(<tuple>last[0]) == len(self.start) + self.depth else self.path()
+            self.deriving.append((path, outline, record, start, len(self.attributes)))
+        return found
+
+    cdef inline int note_attributes(self, Outline outline, record) except -1:
+        cdef Py_ssize_t start = len(self.attributes)
+        if outline.attributes is not None:
+            for name, value in (<dict?>outline.attributes(record)).items():
+                self.attributes.append((self.path(), name, value, record))
+        elif outline.usual is not None and has_attributes(record, outline.usual, outline.count):
+            path = self.path()
+            for name, value in (<dict?>record.__dict__).items():
+                if name not in outline.usual and type(name) is str and not (<str>name).startswith("_"):
+                    self.attributes.append((path, name, value, record))
+            if len(self.attributes) > start + 1:
+                self.attributes[start:] = sorted(self.attributes[start:])
+        return 0

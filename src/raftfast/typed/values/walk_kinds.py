@@ -1,0 +1,54 @@
+"""The definitions that both twins of `walk` use."""
+
+from __future__ import annotations
+
+from datetime import timezone
+from enum import IntEnum
+from typing import Any, TypeAlias
+from zoneinfo import ZoneInfo
+
+__all__ = ["MAX_DEPTH", "SAFE_DEPTH", "Kind", "Path", "Ranges", "give_way", "has_usual_zone"]
+
+Path: TypeAlias = tuple[Any, ...]
+"""The steps to a value: the name of a field, an index, or a key. A key that is no `str` or `int` is `(position,)`."""
+
+Ranges: TypeAlias = dict[int, tuple[Any, Any, list[tuple[int, int, int]]]]
+"""By the `id` of a list, tuple or dict: it, its shape, and in order the only items that may have details.
+
+Each range has a start, a stop, and the number of items in front of it that the text leaves out.
+"""
+
+MAX_DEPTH = 130
+"""No deeper value can be written."""
+
+SAFE_DEPTH = 30
+"""A value of this depth is not too deep to be written, although a union or a deque takes several levels of JSON."""
+
+
+class Kind(IntEnum):
+    """The kinds of outlines. The values of those from `CLOSED` on may have an identity that matters."""
+
+    OPTIONAL = 0
+    UNION = 1
+    SINGLE = 2
+    TIME = 3
+    CHOICE = 4
+    CLOSED = 5
+    """A type of `store_as`, whose functions answer for what is inside."""
+    ITEMS = 6
+    FIXED = 7
+    SET = 8
+    DICT = 9
+    KEYED = 10
+    """A `TypedDict`."""
+    RECORD = 11
+
+
+def has_usual_zone(value: Any) -> bool:
+    """Returns whether the time zone of a `datetime` or `time` is read as one of the same class."""
+    zone = value.tzinfo
+    return zone is None or type(zone) is timezone or (type(zone) is ZoneInfo and zone.key is not None)
+
+
+def give_way() -> None:
+    """Does nothing. Compiled code calls it, because another thread can get the GIL only in a function of Python."""

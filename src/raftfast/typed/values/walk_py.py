@@ -1,0 +1,260 @@
+"""`Walk`, which finds what the text of a value would lose. The pure twin of `walk_c`.
+
+It remembers only the values that have a second reference, as `marshal` does. A reader or an earlier snapshot may hold
+such a reference. So `first` differs between members, and everything else depends on the values alone.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import Any, final
+
+from .shapes import ABSENT, DictLike
+from .walk_kinds import MAX_DEPTH, SAFE_DEPTH, Kind, Path, Ranges, has_usual_zone
+
+__all__ = ["Outline", "Walk"]
+
+_MAX_INT = 1 << 63
+
+
+@final
+class Outline:
+    """A shape, prepared for a walk. `outlines` fills it."""
+
+    def __init__(self, shape: Any) -> None:
+        self.shape = shape
+        self.kind: int = Kind.CLOSED
+        self.cls: Any = None
+        """The class of the values that are read."""
+        self.is_mutable = False
+        self.accepted: frozenset[Any] = frozenset()
+        """Further classes; or the strings of a choice and the `id`s of its other values; or the optional keys."""
+        self.key: Any = None
+        self.item: Any = None
+        self.parts: tuple[Outline, ...] = ()
+        """The outlines of the fields, of the items of a fixed tuple, or of the alternatives of a union."""
+        self.names: tuple[str, ...] = ()
+        """The names of the fields that are written."""
+        self.reads: tuple[str, ...] = ()
+        """The attributes that hold them."""
+        self.by_class: dict[type, Outline] = {}
+        """The alternative for each class that has only one."""
+        self.choose: Any = None
+        """Returns the alternative for any other value, or None."""
+        self.derives = False
+        """Whether reading a record runs code of its class."""
+        self.usual: frozenset[str] | None = None
+        self.count = -1
+        """See `names_of_class`."""
+        self.attributes: Callable[[Any], dict[str, Any]] | None = None
+        """Returns the further attributes of a record, if they may lie outside its `__dict__`."""
+
+
+@final
+class Walk:
+    """Looks once at each part of some values. They must not change meanwhile, and may have any type."""
+
+    def __init__(self, ranges: Ranges | None = None) -> None:
+        self._ranges = ranges or {}
+        self._path: list[Any] = []
+        self._in_key = 0
+        self._in_deriving = 0
+        self._copies: list[Any] = []
+        """Keeps temporary values alive, so that Python can't reuse their `id`s."""
+        self._reset()
+
+    def _reset(self) -> None:
+        self.first: dict[int, Path] = {}
+        """By `id`, the first place of each value that is held elsewhere too, and is mutable or has a mutable part."""
+        self.shared: list[tuple[Path, Path]] = []
+        """Each further place of such a value, with the first one."""
+        self.odd: list[tuple[Path, Outline, Any]] = []
+        """The values that are read as another class, or can't be written."""
+        self.keyed: list[tuple[Path, Outline, Any]] = []
+        """The dicts and sets with a key or member that is odd, has further attributes, or has a mutable part."""
+        self.attributes: list[tuple[Path, str, Any, Any]] = []
+        """The attributes that are no fields, each with its name, its value and its record."""
+        self.deriving: list[tuple[Path, Outline, Any, int, int]] = []
+        """The outermost records with code of their own that have such attributes, with their slice of `attributes`."""
+        self._is_unchecked = False
+        """Whether only writing can tell that all values are valid."""
+
+    def visit(self, outline: Outline, path: Path, value: Any) -> bool:
+        """Walks a value that may be held elsewhere too. Returns whether it is mutable, or has a mutable part."""
+        self._path = list(path)
+        return self._look(outline, value, is_held=True)
+
+    def visit_item(self, outline: Outline, path: Path, items: dict[Any, Any], key: Any) -> bool:
+        """Does that for a value of a dict. The reference of that dict does not count."""
+        self._path = list(path[:-1])
+        return self._look_at_all([(path[-1], outline, items[key])])
+
+    def are_plain(self, outline: Outline, items: dict[Any, Any]) -> bool:
+        """Returns whether a walk of the values of a dict finds nothing at all. Remembers nothing."""
+        self._path = []
+        try:
+            self._look_at_all([(0, outline, value) for value in items.values()])
+            return not (self.first or self.odd or self.keyed or self.attributes)
+        finally:
+            self._forget()
+
+    def can_assign(self, outline: Outline, value: Any, fields: dict[str, Any], constants: dict[int, Any]) -> bool:
+        """Returns True if a value is surely valid, is none of the fields, and holds nothing odd and no constant.
+
+        Remembers nothing.
+        """
+        if id(value) in constants or any(each is value for each in fields.values()):
+            return False
+        self._path = []
+        try:
+            self._look(outline, value, is_held=False)
+            is_usual = not (self._is_unchecked or self.shared or self.odd or self.keyed or self.attributes)
+            return is_usual and constants.keys().isdisjoint(self.first)
+        finally:
+            self._forget()
+
+    def _forget(self) -> None:
+        self._copies.clear()
+        self._in_key = self._in_deriving = 0
+        self._reset()
+
+    def _look_at_all(self, parts: Iterable[tuple[Any, Outline, Any]]) -> bool:
+        """Takes steps with their values. Only its container and its tuple may refer to a value that is alone."""
+        found = False
+        for part in list(parts):
+            is_held = _references(part) > _ALONE
+            self._path.append(part[0])
+            found |= self._look(part[1], part[2], is_held)
+            self._path.pop()
+        return found
+
+    def _look(self, outline: Outline, value: Any, is_held: bool) -> bool:
+        while outline.kind <= Kind.UNION:
+            if outline.kind == Kind.UNION:
+                chosen = outline.by_class.get(type(value)) or outline.choose(value)
+            elif value is None:
+                return False
+            else:
+                chosen = outline.item
+            if chosen is None:
+                return self._note_odd(outline, value)
+            outline = chosen
+        if outline.kind < Kind.CLOSED:
+            if not _is_exact(outline, value):
+                return self._note_odd(outline, value)
+            self._is_unchecked |= type(value) is int and not -_MAX_INT <= value < _MAX_INT
+            return False
+        is_held = is_held and not self._in_key and outline.cls is not frozenset
+        if is_held:
+            if id(value) in self.first:
+                self.shared.append((tuple(self._path), self.first[id(value)]))
+                return True
+            self.first[id(value)] = tuple(self._path)
+        found = self._look_into(outline, value)
+        if is_held and not found:
+            del self.first[id(value)]
+        return found
+
+    def _note_odd(self, outline: Outline, value: Any) -> bool:
+        self.odd.append((tuple(self._path), outline, value))
+        return False
+
+    def _look_into(self, outline: Outline, value: Any) -> bool:
+        kind = outline.kind
+        self._is_unchecked |= kind == Kind.CLOSED or len(self._path) > SAFE_DEPTH
+        if len(self._path) > MAX_DEPTH:
+            return self._note_odd(outline, value)
+        if type(value) is not outline.cls and type(value) not in outline.accepted:
+            self._note_odd(outline, value)
+            if kind == Kind.DICT and isinstance(value, DictLike):
+                self._copies.append(value := dict(value.items()))  # type: ignore[attr-defined]
+            if kind == Kind.RECORD or not isinstance(value, outline.cls):
+                return True
+        if kind == Kind.RECORD:
+            return self._look_into_record(outline, value)
+        found = outline.is_mutable
+        if kind == Kind.ITEMS:
+            found |= self._look_at_all((at, outline.item, item) for at, item in self._in_doubt(outline, value))
+        elif kind == Kind.FIXED:
+            if len(value) != len(outline.parts):
+                return self._note_odd(outline, value)
+            found |= self._look_at_all([(at, outline.parts[at], value[at]) for at in range(len(value))])
+        elif kind == Kind.SET:
+            found |= self._look_at_keys(outline, outline.item, value, value)
+        elif kind == Kind.DICT:
+            keys = list(self._in_doubt(outline, value))
+            self._look_at_keys(outline, outline.key, value, [key for _, key in keys])
+            self._look_at_all((k if type(k) in (str, int) else (at,), outline.item, value[k]) for at, k in keys)
+        elif kind == Kind.KEYED:
+            if not set(outline.names) - outline.accepted <= value.keys() <= set(outline.names):
+                self._note_odd(outline, value)
+            parts = zip(outline.names, outline.parts, strict=True)
+            self._look_at_all((name, part, value[name]) for name, part in parts if name in value)
+        return found
+
+    def _in_doubt(self, outline: Outline, container: Any) -> Iterator[tuple[int, Any]]:
+        """Yields the items or keys that may have details, each with its position in the text."""
+        _, shape, ranges = self._ranges.get(id(container), (None, None, []))
+        rest = iter(container)
+        at = 0
+        for start, stop, left_out in ranges if shape is outline.shape else [(0, len(container), 0)]:
+            yield from zip(range(start - left_out, stop - left_out), islice(rest, start - at, stop - at), strict=False)
+            at = stop
+
+    def _look_at_keys(self, outline: Outline, inner: Outline, container: Any, keys: Iterable[Any]) -> bool:
+        """No path leads into a key, so a finding there counts for the container."""
+        marks = len(self.odd), len(self.attributes)
+        self._in_key += 1
+        found = self._look_at_all((0, inner, key) for key in keys)
+        self._in_key -= 1
+        is_odd = found or marks != (len(self.odd), len(self.attributes))
+        if is_odd and not self._in_key:
+            del self.odd[marks[0] :], self.attributes[marks[1] :]
+            self.keyed.append((tuple(self._path), outline, container))
+        return found
+
+    def _look_into_record(self, outline: Outline, record: Any) -> bool:
+        start = len(self.attributes)
+        self._in_deriving += outline.derives
+        parts = zip(outline.names, outline.parts, outline.reads, strict=True)
+        found = self._look_at_all((name, part, getattr(record, read, ABSENT)) for name, part, read in parts)
+        if not (self._in_key and self._in_deriving):
+            for name, value in _attributes(outline, record):
+                self.attributes.append((tuple(self._path), name, value, record))
+        self._in_deriving -= outline.derives
+        if outline.derives and not self._in_deriving and len(self.attributes) > start:
+            self.deriving.append((tuple(self._path), outline, record, start, len(self.attributes)))
+        return found or outline.is_mutable
+
+
+def _is_exact(outline: Outline, value: Any) -> bool:
+    if outline.kind == Kind.CHOICE:
+        return (value if type(value) is str else id(value)) in outline.accepted
+    if type(value) is outline.cls:
+        return outline.kind == Kind.SINGLE or has_usual_zone(value)
+    return type(value) in outline.accepted
+
+
+def _attributes(outline: Outline, record: Any) -> Iterable[tuple[str, Any]]:
+    if outline.attributes is not None:
+        return outline.attributes(record).items()
+    usual = outline.usual
+    if usual is None:
+        return ()
+    pairs = list(record.__dict__.items())
+    return sorted((name, value) for name, value in pairs if name not in usual and type(name) is str and name[:1] != "_")
+
+
+def _references(part: tuple[Any, Any, Any]) -> int:
+    return sys.getrefcount(part[2])
+
+
+def _count_alone() -> int:
+    container: list[list[None]] = [[]]
+    return _references((0, 0, container[0]))
+
+
+_ALONE = _count_alone()
+"""What `_references` returns for a value that only one container holds."""
