@@ -290,4 +290,4 @@ class UpdatedMember(LoadedLargeDictMember):
             await asyncio.sleep(0.1)
 
     async def is_sweeping(self) -> bool:
-        return getattr(self.node._machine._router, "is_sweeping", False)  # releases before 0.14 have no sweep
+        return self.node._machine._router.is_sweeping
