@@ -14,7 +14,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from raftfast.errors import RaftError
 from raftfast.runtime.background import Failures, run_until
@@ -50,6 +50,9 @@ _GAP_SECONDS = 0.5
 
 _ASK_SECONDS = 0.1
 """The writes of a process within this time share one request."""
+
+_TERM_POLL_SECONDS = 0.01
+"""How often a reader looks whether the first entry of a term is applied."""
 
 _MAX_ERROR = 1.0
 """Seconds that count neither as a downtime nor as a leap of the clocks."""
@@ -133,7 +136,7 @@ class Downtime:
     def _ask(self, facts: NodeFacts) -> None:
         if facts.clock() > self._asked_at + _ASK_SECONDS:
             request = self._tables.submit(Tables.write.verb, _TABLE, {_ASKED: 0}, {_ASKED: ""}, 0.0)
-            asyncio.ensure_future(request).add_done_callback(_forget)
+            cast(asyncio.Future[Any], request).add_done_callback(_forget)
             self._asked_at = facts.clock()
 
     async def until_dated(self) -> None:
@@ -187,12 +190,11 @@ class Downtime:
                 self.swept_term = facts.term
                 return
             mark = self._stored()
-            if facts.led_term:
-                self._wake()
-            elif mark is not None and mark.term < facts.term == facts.applied_term:
+            has_begun = mark is not None and mark.term == facts.term
+            if not has_begun and facts.applied_term == facts.term:
                 with suppress(RaftError):  # the leader's next poll does the same
                     self._ask(facts)
-            await self._until(lambda: self._is_swept(facts), facts, POLL_SECONDS / 25)
+            await self._until(lambda: self._is_swept(facts), facts, POLL_SECONDS if has_begun else _TERM_POLL_SECONDS)
 
     # ------------------------------------------------------------------ the leader
 
