@@ -11,6 +11,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Any, NamedTuple
 
+from raftfast.core.consensus import ProgressState
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.context import Context
 from raftfast.core.replication.links import LinkInfo, Links
@@ -149,22 +150,29 @@ class Doubt:
             and raft.accepts_proposals
             and now > leadership.elected_at + self._context.config.node_timeout / 2
         ):
-            self._find_successor(now)
+            self._find_successor(leadership, now)
 
-    def _find_successor(self, now: float) -> None:
-        """Hands over to a voter with a better state. Goes on if this is the newest after a stop of all voters."""
+    def _find_successor(self, leadership: Leadership, now: float) -> None:
+        """Hands over to a voter with a better state. Goes on if no voter can have answered a call after this state."""
         raft = self._raft
         requests = self._open_requests(now)
-        others = sorted(raft.voters - {self._context.node_id})
 
         def rank(need: Need, applied: int) -> float:
-            return math.inf if need is Need.NOTHING else applied if need is Need.PERMISSION else -1
+            return applied if need is Need.PERMISSION else -1
 
+        ranks = {}
+        able = []
+        for voter in sorted(raft.voters - {self._context.node_id}):
+            ranks[voter] = rank(*requests[voter][:2]) if voter in requests else math.inf
+            if raft.may_lead_next(voter):
+                if leadership.peers[voter].state is not ProgressState.SNAPSHOT:
+                    able.append(voter)
+                else:  # its log ends before this member's state
+                    ranks[voter] = 0
         own = rank(self.need, raft.last_applied)
-        ranks = {each: rank(*requests[each][:2]) if each in requests else math.inf for each in others}
         if own >= 0 and all(0 <= each <= own for each in ranks.values()):
             self.end()
-        elif better := [each for each in others if ranks[each] > own and raft.may_lead_next(each)]:
+        elif better := [voter for voter in able if ranks[voter] > own]:
             raft.transfer_to(max(better, key=ranks.__getitem__), now)
 
     def _is_over(self, since: float, now: float) -> bool:
