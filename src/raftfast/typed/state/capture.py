@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
@@ -19,13 +20,26 @@ from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.shapes import CollectionShape, DictShape, Malformed, OptionalShape, PathKey, Refused
 from raftfast.typed.values.walk_kinds import Ranges
 
-__all__ = ["DETAILS", "DETAILS_DEPTH", "SHARING", "Capture", "apply_details", "can_keep", "texts_of"]
+__all__ = [
+    "DETAILS",
+    "DETAILS_DEPTH",
+    "SHARING",
+    "Capture",
+    "apply_details",
+    "can_keep",
+    "texts_of",
+    "without_mark",
+    "without_sharing",
+]
 
 DETAILS = "#"
 SHARING = "="
 """The keys of the two lists of details. They come after the fields, and only if they have any. No field has these."""
 
 DETAILS_DEPTH = 2 * MAX_NESTING + MAX_STORED_DEPTH
+
+_MARK = b"\n"
+"""Stands in front of the list `SHARING`, so that a digest can end there. The text has no other line feed."""
 
 _GROUP = 2000
 """The details that are turned into text in one step."""
@@ -111,10 +125,25 @@ def can_keep(field: Any, refused: Refused, classes: Classes) -> bool:
 
 def texts_of(details: Details, comma: bytes) -> Iterator[bytes]:
     """Yields the keys and the lists of details. `comma` goes in front of the first key."""
-    for key, each in zip((DETAILS, SHARING), details.finish(), strict=True):
-        for text in _listed(key, iter(each), comma):
-            comma = b","
-            yield text
+    compared, others = details.finish()
+    yield from _listed(DETAILS, iter(compared), comma)
+    yield from _listed(SHARING, iter(others), _MARK + (b"," if compared else comma))
+
+
+def without_sharing(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the text of a state as it would be without the list `SHARING`. The pieces may be cut anywhere."""
+    rest = iter(pieces)
+    for piece in rest:
+        if _MARK in piece:
+            yield piece.partition(_MARK)[0] + b"}"
+            deque(rest, 0)  # the caller may measure the text
+            return
+        yield piece
+
+
+def without_mark(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Returns the text of a state for a reader that allows no white space."""
+    return (bytes(piece).replace(_MARK, b"", 1) for piece in pieces)
 
 
 def _listed(key: str, details: Iterator[Detail], comma: bytes) -> Iterator[bytes]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -13,6 +13,7 @@ from raftfast.typed.values.classes import Classes
 __all__ = ["Constants"]
 
 _CONTAINERS = (dict, list, set, deque, tuple)
+_LIBRARIES = ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
 
 
 class Constants:
@@ -23,7 +24,7 @@ class Constants:
     """
 
     def __init__(self, kinds: Iterable[type], classes: Classes) -> None:
-        self._kinds = [base for kind in kinds for base in kind.__mro__ if _is_of_program(base.__module__)]
+        self._kinds = [base for kind in kinds for base in kind.__mro__ if not _is_library(base.__module__)]
         self._classes = classes
         self._is_complete = False
         self.by_id: dict[int, Any] = {}
@@ -55,33 +56,47 @@ class Constants:
 
     def _roots(self) -> Iterator[Any]:
         """Yields the values of the modules and of their classes, and the defaults of their functions."""
-        modules = {kind.__module__: sys.modules[kind.__module__] for kind in self._kinds}
-        for module in list(modules.values()):
-            for value in _values(module):
-                name: Any = vars(value).get("__name__") if type(value) is ModuleType else _module_of(value)
-                if _is_of_program(name):
-                    modules[name] = sys.modules[name]
-        values = [value for module in modules.values() for value in _values(module)]
-        kinds = [each for each in values if issubclass(type(each), type) and _module_of(each) in modules]
-        values += [value for kind in (*self._kinds, *kinds) for value in _values(kind)]
+        values = [_unwrapped(value) for kind in self._kinds for value in _values(vars(kind))]
+        # `sys.modules` may lack the module of a script.
+        own = [each.__globals__ for each in values if type(each) is FunctionType and not _is_library(each.__module__)]
+        names = {kind.__module__ for kind in self._kinds}
+        for namespace in _distinct([*own, *_namespaces(names)]):
+            names.update(map(_module_of, _values(namespace)))
+        values += [value for namespace in _distinct([*own, *_namespaces(names)]) for value in _values(namespace)]
+        kinds = [each for each in values if issubclass(type(each), type) and not _is_library(each.__module__)]
+        values += [_unwrapped(value) for kind in kinds for value in _values(vars(kind))]
         for value in values:
-            function = getattr(value, "function", None) if type(value).__name__ == "Command" else value
-            if type(function) is FunctionType:
-                yield from (function.__defaults__, list((function.__kwdefaults__ or {}).values()))
+            if type(value) is FunctionType:
+                yield from (value.__defaults__, tuple((value.__kwdefaults__ or {}).values()))
             yield value
 
 
-def _values(owner: Any) -> list[Any]:
-    return [value for name, value in list(vars(owner).items()) if not str(name).startswith("__")]
+def _unwrapped(value: Any) -> Any:
+    """Returns the function of a command, and any other value as it is."""
+    kind = type(value)
+    return value.function if kind.__name__ == "Command" and str(kind.__module__).startswith("raftfast.") else value
 
 
-def _module_of(value: Any) -> Any:
-    return value.__module__ if type(value) is FunctionType or issubclass(type(value), type) else None
+def _values(namespace: Mapping[str, Any]) -> list[Any]:
+    return [value for name, value in list(namespace.items()) if not str(name).startswith("__")]
 
 
-def _is_of_program(name: object) -> bool:
-    if type(name) is not str or type(sys.modules.get(name)) is not ModuleType:
-        return False
-    package = name.partition(".")[0]
-    is_library = package in ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
-    return name == "__main__" or not (is_library or package in sys.stdlib_module_names)
+def _distinct(namespaces: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    return list({id(each): each for each in namespaces}.values())
+
+
+def _namespaces(names: Iterable[str]) -> list[dict[str, Any]]:
+    modules = [sys.modules.get(name) for name in names if not _is_library(name)]
+    return [vars(each) for each in modules if type(each) is ModuleType]
+
+
+def _module_of(value: Any) -> str:
+    """Returns the name of a module, or of the module that has defined a function or class."""
+    if type(value) is ModuleType:
+        return str(vars(value).get("__name__"))
+    return str(value.__module__) if type(value) is FunctionType or issubclass(type(value), type) else "builtins"
+
+
+def _is_library(name: object) -> bool:
+    package = str(name).partition(".")[0]
+    return package in _LIBRARIES or package in sys.stdlib_module_names

@@ -16,7 +16,7 @@ from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.records import FieldRule
 from raftfast.version import since
 
-from .capture import Capture, apply_details, texts_of
+from .capture import Capture, apply_details, texts_of, without_mark
 
 __all__ = ["Conversion", "decoded", "has_additions"]
 
@@ -95,7 +95,9 @@ class Conversion:
 
 def _stored(details: Details) -> list[Any]:
     """Returns the details as a reader of a snapshot gets them."""
-    return [detail for each in parsed(b"{%b}" % b"".join(texts_of(details, b""))).values() for detail in each]
+    return [
+        detail for each in parsed(b"{%b}" % b"".join(without_mark(texts_of(details, b"")))).values() for detail in each
+    ]
 
 
 def _fields_in(details: list[Any]) -> set[str]:
