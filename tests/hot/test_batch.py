@@ -7,6 +7,7 @@ import gc
 import itertools
 import random
 import sys
+import traceback
 import tracemalloc
 from types import ModuleType
 from typing import Any
@@ -561,6 +562,13 @@ async def test_exception_of_a_command_becomes_its_answer(batch: ModuleType, erro
     made.set_result([results[1]])
     with pytest.raises(CommandFailed):
         await future
+
+
+def test_failure_that_nobody_awaits_is_stored_alike_and_keeps_no_exception(batch: ModuleType) -> None:
+    awaited, unawaited = (batch.run(lambda _, each: b"%d" % int(each), 7, [b"1", b"x"], flag) for flag in (True, False))
+    assert batch.pack_results(awaited) == batch.pack_results(unawaited)
+    assert unawaited[1].__cause__ is None
+    assert traceback.extract_tb(awaited[1].__cause__.__traceback__)[-1].name == "<lambda>"
 
 
 @pytest.mark.parametrize("answer", ["text", bytearray(b"x"), 5, True, memoryview(b"x")])

@@ -12,7 +12,7 @@ from asyncio import Future
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftfast.errors import FATAL_ERRORS, CommandFailed, EntryError, UnknownOutcome
+from raftfast.errors import FATAL_ERRORS, CommandFailed, EntryError, UnknownOutcome, log_if_local
 from raftfast.messages import MAX_ENTRY_BYTES
 
 __all__ = [
@@ -50,6 +50,7 @@ MAX_COMMAND_BYTES = MAX_ENTRY_BYTES - 21 - 66
 """Maximum length of a command after escaping. The rest of the line holds the term, client id and sequence number."""
 
 _LOST = "the command was applied, but its answer was dropped: the answers of its entry were too long"
+_FAILED = CommandFailed("the command failed when it was applied")  # never raised, so it keeps no traceback
 _MAX_U64 = (1 << 64) - 1
 _LENGTH_BYTES = 8  # the digits of a command's length in an entry, and a comma
 _ID = frozenset(b"0123456789abcdef")
@@ -322,14 +323,16 @@ def _unescaped(data: bytes) -> bytes:
     return marked.replace(b"\\n", b"\\").translate(_SWAP)
 
 
-def run(apply: Callable[[int, bytes], Any], number: int, commands: Sequence[bytes]) -> list[Any]:
+def run(
+    apply: Callable[[int, bytes], Any], number: int, commands: Sequence[bytes], is_awaited: bool = True
+) -> list[Any]:
     """Applies commands and returns their answers: bytes, None, or a CommandFailed.
 
     The commands are numbered consecutively, beginning with `number`. If a command raises an exception, that exception
     becomes its answer, and is the same on every member. Errors that may affect a single member are raised to the
     caller, and the node must stop: MemoryError, RecursionError, OSError, ImportError, InvariantViolation, and anything
     that is not an Exception. Once the long answers have reached `MAX_ANSWER_BYTES`, each further long answer is
-    replaced by a CommandFailed.
+    replaced by a CommandFailed. Unless a caller in this process awaits the answers, no failure keeps its exception.
     """
     results: list[Any] = []
     nbytes = 0
@@ -345,7 +348,11 @@ def run(apply: Callable[[int, bytes], Any], number: int, commands: Sequence[byte
         except FATAL_ERRORS:
             raise
         except Exception as error:
-            result = CommandFailed.of(error)
+            if is_awaited:
+                result = CommandFailed.of(error)
+            else:
+                log_if_local(error)
+                result = _FAILED
         results.append(result)
         number += 1
     try:
@@ -393,7 +400,7 @@ def unpack_results(kept: bytes, count: int) -> list[Any]:
         if length == -1:
             results.append(None)
         elif length == -2:
-            results.append(CommandFailed("the command failed when it was applied"))
+            results.append(copy.copy(_FAILED))
         elif length == -3:
             results.append(UnknownOutcome("the command was applied, but its result is no longer kept"))
         elif 0 <= length <= len(kept) - at:

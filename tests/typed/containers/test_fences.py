@@ -84,6 +84,7 @@ WRITES: dict[str, Callable[[Node[Shop], int], Awaitable[object]]] = {
     "call_many": lambda node, _: node.call_many([Shop.add.call(1)] * 3),
     "set": lambda node, _: node.dict("dict", int).set("new", 1),
     "add to a key": lambda node, _: node.dict("dict", int).add("old"),
+    "set that keeps a ttl": lambda node, _: node.dict("dict", int).set("old", 2, keep_ttl=True),
     "delete": lambda node, _: node.dict("dict", int).delete("old"),
     "set_many": lambda node, _: node.dict("dict", int).set_many({"new": 1}),
     "add to a set": lambda node, _: node.set("set", float).add(2.0),

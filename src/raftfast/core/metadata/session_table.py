@@ -111,7 +111,7 @@ def _run_apart(
     room = free = max(0, limit - 4 * len(commands))
     oldest = 0
     for number, command in enumerate(commands, first):
-        results += _run(apply, number, (command,))
+        results += _run(apply, number, (command,), keeps_all)
         if keeps_all:
             stored.append(results[-1])
         if isinstance(stored[-1], bytes):
@@ -197,6 +197,7 @@ class SessionTable:
         sequence: int,
         index: int,
         commands: Sequence[bytes],
+        is_awaited: bool = True,
     ) -> Any:
         """Applies the commands of an entry exactly once, as `batch.run` does, and records their answers.
 
@@ -205,7 +206,7 @@ class SessionTable:
         first = self.begin(client_id, sequence, index, len(commands))
         if type(first) is not int:
             return first
-        results = _run(apply, first, commands)
+        results = _run(apply, first, commands, is_awaited)
         if client_id is not None:
             self.record(client_id, sequence, index, _pack_results(results))
         try:

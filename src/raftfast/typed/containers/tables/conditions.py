@@ -36,7 +36,8 @@ USER_WRITES = (
     *(b'tables write ["%b:' % kind for kind in (b"dict", b"set")),
     b'tables write_all [[["dict:',
     b'tables write_counted [{"dict:',
-    *(b"tables %b " % verb for verb in (b"add", b"increase", b"push", b"write_unchanged", b"write_with_jobs")),
+    *(b"tables %b " % verb for verb in (b"add", b"increase", b"push", b"update")),
+    *(b"tables write_%b " % verb for verb in (b"unchanged", b"with_jobs")),
     *(b"tables %b_job " % verb for verb in (b"put", b"cancel", b"retry", b"delete")),
 )
 """How the commands begin that are fenced. Renewals, fetches and releases may run in the context of any holder."""
