@@ -1,11 +1,14 @@
-"""The simulator takes an exception for an answer, but pytest's summary names those that look like a typo."""
+"""The simulator takes an exception for an answer, but pytest's summary names those that look like a mistake."""
 
 from __future__ import annotations
+
+from random import Random
 
 import pytest
 from user_pytest import UserPytest
 
-from raftfast import State, command
+from raftfast import LargeDict, State, command
+from raftfast.testing import Simulation
 from raftfast.testing.user_state.watched_machine import Watch, WatchedMachine
 from raftfast.typed.router import OWN, Router
 
@@ -38,6 +41,45 @@ def test_only_undeclared_errors_of_three_kinds_are_typos(error: str, prefix: byt
     machine.apply(1, b"1 " + prefix + Failing.declared.encode(error))
     assert machine.apply(2, b"2 " + prefix + Failing.undeclared.encode(error)) == f"2 {error}()".encode()
     assert typos.seen == ([] if error == "ValueError" else [("Failing.undeclared", ERRORS[error])])
+
+
+class Bank(State):
+    balances: LargeDict[str, int]
+    log: list[str]
+
+    @command
+    def open(self, name: str) -> None:
+        self.balances[name] = 5
+
+    @command(raises=KeyError)
+    def move(self, source: str, target: str) -> None:
+        self.balances[source] -= 1
+        self.balances[target] += 1
+
+    @command(raises=KeyError)
+    def careful_move(self, source: str, target: str) -> None:
+        self.balances[source], self.balances[target] = self.balances[source] - 1, self.balances[target] + 1
+        self.log.append(source)
+
+    @command(raises=ValueError)
+    def note(self, text: str) -> None:
+        self.log.append(text)
+        raise ValueError(ValueError)  # it can't be stored as an answer
+
+
+@pytest.mark.medium
+def test_simulator_reports_a_declared_error_after_a_change() -> None:
+    def a_command(rng: Random) -> bytes:
+        source, target = rng.sample("abz", 2)
+        commands = [Bank.move.encode(source, target), Bank.careful_move.encode(source, target), Bank.note.encode("a")]
+        return rng.choice([*commands, Bank.open.encode(rng.choice("ab"))])
+
+    simulation = Simulation(1, 3, state=Bank, command=a_command)
+    simulation.run(2.0)
+    assert simulation.checks.warnings.keys() == {("Bank.move", KeyError), ("Bank.note", ValueError)}
+    assert simulation.checks.warnings["Bank.move", KeyError].startswith(
+        "Bank.move changed the state, and then raised KeyError('z')"
+    )
 
 
 TESTS = """
