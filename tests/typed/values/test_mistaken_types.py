@@ -5,8 +5,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import field, make_dataclass
 from enum import Enum
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
+import pydantic
 import pytest
 
 import raftfast
@@ -57,6 +58,12 @@ def test_stored_dict_of_the_wrong_form_is_not_called_another_class() -> None:
         (Sequence[str], False),
         (Any, False),
         (make_dataclass("Tagged", [("tags", dict[str, str], field(hash=False))], frozen=True), False),
+        (make_dataclass("Key", [("tags", dict[str, str])], frozen=True), True),
+        (make_dataclass("Key", [("tags", list[str])], namespace={"__hash__": lambda self: len(self.tags)}), False),
+        (NamedTuple("Key", [("tags", list[str])]), True),
+        (pydantic.create_model("Key", tags=(list[str], ...), __config__={"frozen": True}), True),
+        (pydantic.create_model("Key", tag=(str, ""), __config__={"frozen": True}), False),
+        (pydantic.create_model("Key", tag=(str, ""), __config__={"frozen": True, "extra": "allow"}), False),
     ],
 )
 def test_keys_that_are_read_without_a_hash_are_found(key: Any, is_found: bool) -> None:
@@ -65,11 +72,10 @@ def test_keys_that_are_read_without_a_hash_are_found(key: Any, is_found: bool) -
     assert not has_unhashable_keys(Form(dict[str, list[key]]).shape)
 
 
-def test_state_warns_once_of_such_a_key(caplog: pytest.LogCaptureFixture) -> None:
+def test_state_with_such_a_key_is_refused() -> None:
     class Metrics(raftfast.State):
-        counts: raftfast.LargeDict[Mapping[str, str], int]
         labels: dict[str, Mapping[str, str]]
+        counts: raftfast.LargeDict[Mapping[str, str], int]
 
-    Metrics()
-    Metrics()
-    assert [text.partition(" has ")[0] for text in caplog.messages] == ["Metrics.counts"]
+    with pytest.raises(TypeError, match=r"Metrics\.counts has a dict, list or set as a key"):
+        Metrics()
