@@ -41,13 +41,20 @@ def whole(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("size", [2, 9, 60])
-@pytest.mark.parametrize("separators", [(",", ":"), (", ", ": ")])
+@pytest.mark.parametrize("separators", [(",", ":"), (", ", ": "), ("\n,", ":")])
 def test_groups_add_up_to_the_value(monkeypatch, size: int, separators: tuple[str, str]) -> None:
     monkeypatch.setattr(long_json, "_GROUP_BYTES", size)
     rng = random.Random(size)
     for _ in range(60):
         value = drawn(rng, 4)
         assert whole(parsed_lazily(json.dumps(value, separators=separators, ensure_ascii=False).encode())) == value
+
+
+def test_long_value_before_a_line_feed_stays_unparsed(monkeypatch) -> None:
+    monkeypatch.setattr(long_json, "_GROUP_BYTES", 8)
+    first, second = parsed_lazily(b'{"a":[1,2,3,4,5,6]\n,"=":1}').groups()
+    assert isinstance(first["a"], LongJson)
+    assert second == {"=": 1}
 
 
 @pytest.mark.parametrize("size", [2, 9, 60])

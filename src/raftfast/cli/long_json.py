@@ -53,12 +53,14 @@ def _check(value: Any) -> None:
 
 
 def _value(data: bytes, start: int, stop: int) -> Any:
-    """Raises ValueError. A class with a `snapshot` of its own may have written blanks."""
+    """Returns the value between two positions, which may have white space around it. Raises ValueError."""
     while data[start : start + 1].isspace():
         start += 1
+    while stop > start and data[stop - 1 : stop].isspace():
+        stop -= 1
     if stop - start > _GROUP_BYTES and data[start : start + 1] + data[stop - 1 : stop] in (b"{}", b"[]"):
         return LongJson(data.startswith(b"{", start), partial(_groups, data, start, stop))
-    return parsed(data[start:stop].rstrip())
+    return parsed(data[start:stop])
 
 
 def _groups(data: bytes, start: int, stop: int) -> Iterator[Any]:
