@@ -18,6 +18,7 @@ from raftfast.core.metadata.session_table import IN_ORDER, SKIPPING, Duplicate, 
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.hot import batch
 from raftfast.messages import AppendEntries, Propose
+from raftfast.version import LEVEL, since
 from session_calls import LONG_LOG, SHORT_LOG, Prices, result_of, run, session_of
 from wiring import Commands, Wiring
 
@@ -155,18 +156,21 @@ async def test_sessions_and_other_calls_keep_their_order_and_share_no_entry() ->
     assert list(filter(None, commands)) == [[b"0", b"1"], [b"2"], [b"3"], [b"4"]]
 
 
-async def test_session_becomes_ordered_when_the_level_rises() -> None:
+async def test_command_that_was_overtaken_below_level_5_fails_once_the_level_has_risen() -> None:
     world, _ = cluster_with_client("b", **LONG_LOG)
     prices = Prices(world["c"])
-    with mock.patch.object(type(world["c"].member), "next_level", 4):
-        await prices.propose_for(0.2)
-        world.held = lambda sender, to, message: isinstance(message, Propose)
-        await prices.propose_for(0.2)
-    await prices.propose_for(0.2)
-    pending = world["c"].member.proposals.pending
-    assert [each.sequence > IN_ORDER for each in pending if each.session] == [False, False, True, True]
+    with mock.patch.object(since, "ORDERED_SESSIONS", LEVEL + 1):
+        losing(world, lambda entry: entry.endswith(b" 1"))
+        await prices.propose_for(0.3)
+    world.kept.clear()
+    losing(world, lambda entry: entry.endswith(b" 3"))
+    await prices.propose_for(0.1)
+    world.kept.clear()
     world.release()
-    await prices.assert_order()
+    await prices.propose_for(0.1)
+    with pytest.raises(UnknownOutcome):
+        await result_of(world, prices.calls[1])
+    assert world["c"].machine.applied[1:] == [b"0", b"2", b"3", b"4"]
 
 
 async def test_shared_entry_moves_to_the_new_session_if_its_own_was_closed() -> None:

@@ -39,9 +39,11 @@ class Call:
     """The unsent commands of one caller. Their bytes fit into one entry."""
 
     session: ClientSession | None = None
-    """The user's session in which its command has the number `sequence`."""
+    """The user's session of its commands."""
     sequence = 0
-    """0 in an ordered session, whose commands share entries. Any other command of a session is an entry of its own."""
+    """The number of its entry, unless that session is ordered."""
+    may_share = True
+    """Whether it may share an entry with other calls of the same session, or of none."""
     began_at = math.inf
     gives_up_at = math.inf
     """When its caller's `timeout` ends. The caller then raises its own error, so the call may be dropped silently."""

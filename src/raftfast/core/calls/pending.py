@@ -28,27 +28,23 @@ class ClientSession:
     fall below it.
     """
 
-    def __init__(self, client_id: str) -> None:
+    def __init__(self, client_id: str, *, is_ordered: bool = False) -> None:
         self.client_id = client_id
         self.next_sequence = 1
         self.outstanding: set[int] = set()
         self._oldest = 1  # a lower bound of the outstanding numbers
         self._name = client_id.encode()
-        self.last_entry = 0
+        self.last_entry = IN_ORDER if is_ordered else 0
         """The number of an ordered session's newest entry. 0 if the session is not ordered."""
         self.last_out_of_order = (0, 0)
         """The number that the cluster expected, and the one that came, when an entry last came too early."""
-
-    def make_ordered(self) -> None:
-        """Numbers the entries from the start, and lets commands share them. Needs level 5, and an unused client id."""
-        self.last_entry = IN_ORDER
 
     def rename(self, client_id: str) -> None:
         """Goes on under another client id. Unless the session is ordered, its entries keep their numbers."""
         self.client_id = client_id
         self._name = client_id.encode()
         if self.last_entry:
-            self.make_ordered()
+            self.last_entry = IN_ORDER
             self.last_out_of_order = (0, 0)
 
     def has_window(self, window: int) -> bool:
