@@ -59,7 +59,7 @@ class Unhinted(State):
 
     @raftfast.command
     def add(self, n: int) -> None:
-        self.values.append(str(n))  # type: ignore[arg-type]
+        self.values.append(range(n))  # type: ignore[arg-type]
 
 
 class Order(BaseModel):
@@ -105,7 +105,7 @@ def test_typed_state_runs_without_further_arguments(raft_sim) -> None:
     [
         (ByChance, "no clock, no randomness"),
         (Asserts, "AssertionError"),
-        (Unhinted, "must be int, not str"),
+        (Unhinted, "no supported type"),
     ],
 )
 def test_simulator_detects_mistakes_in_a_typed_state(kind: type[State], reason: str) -> None:
