@@ -12,7 +12,8 @@ from asyncio import Future
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftfast.errors import FATAL_ERRORS, CommandFailed, EntryError, UnknownOutcome, log_if_local
+from raftfast.errors import FATAL_ERRORS, CommandFailed, EntryError, log_if_local
+from raftfast.errors import UnknownOutcome as _UnknownOutcome
 from raftfast.messages import MAX_ENTRY_BYTES
 
 __all__ = [
@@ -402,7 +403,7 @@ def unpack_results(kept: bytes, count: int) -> list[Any]:
         elif length == -2:
             results.append(copy.copy(_FAILED))
         elif length == -3:
-            results.append(UnknownOutcome("the command was applied, but its result is no longer kept"))
+            results.append(_UnknownOutcome("the command was applied, but its result is no longer kept"))
         elif 0 <= length <= len(kept) - at:
             results.append(kept[at : at + length])
             at += length

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import queue
 import threading
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context
@@ -15,7 +16,7 @@ from typing import Any
 import pytest
 
 from node_cluster import CONFIG
-from raftfast import Job, Lease, LeaseLost, Node, State, blocking, command
+from raftfast import CommandFailed, Job, Lease, LeaseLost, Node, State, blocking, command
 from raftfast.cli.stored import read_stored
 from raftfast.node.internals import tables_of
 from raftfast.runtime.facts import NodeFacts
@@ -183,6 +184,21 @@ async def test_reader_of_a_log_applies_only_the_writes_that_members_have_applied
         stored = read_stored(tmp_path)
     assert list(stored.tables.table("dict:marks")) == ["in time"]
     assert stored.later_commands == ["add [0]", "add [1]"]
+
+
+async def test_failed_command_in_a_block_needs_no_garbage_collection(tmp_path: Path) -> None:
+    async with shop(tmp_path) as node, node.lock("x"):
+        await node.dict("dict", float).set("large", 1e308)
+        gc.disable()
+        try:
+            try:
+                await node.dict("dict", float).add("large", 1e308)
+            except CommandFailed as failed:
+                error = weakref.ref(failed)
+            await node.barrier()
+            assert error() is None
+        finally:
+            gc.enable()
 
 
 async def test_lost_lock_does_not_fence_another_node(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from weakref import ref
 
 from raftfast.errors import LeaseLost
 from raftfast.runtime.facts import NodeFacts
-from raftfast.runtime.fences import FENCED, LOST
+from raftfast.typed.state import dispatch
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Unreadable, form_of
 from raftfast.version import since
 
@@ -26,7 +26,11 @@ Row: TypeAlias = tuple[str, str, int, int, str]
 _encode = form_of(Row).codec.encode
 _decode = form_of(Row).codec.decode
 
+FENCED = dispatch.FENCED
 _TAB = ord(FENCED)
+
+LOST = b"\0lost"
+"""The answer of a command whose condition does not hold. No JSON begins so."""
 
 FENCES: ContextVar[tuple[Fence, ...]] = ContextVar("raftfast.fences", default=())
 """The blocks in which the running code is, or in which its task has begun."""
@@ -97,7 +101,10 @@ def conditions_for(command: bytes, facts: NodeFacts) -> bytes:
 
 async def checked(call: Awaitable[Any]) -> Any:
     """Returns the answer of a fenced command, or the list of answers. Raises LeaseLost if one was refused."""
-    answer = await call
+    try:
+        answer = await call
+    finally:
+        del call  # an error's traceback keeps this frame, and a cycle would wait for the collector
     if LOST in answer if type(answer) is list else answer == LOST:
         is_partial = answer != LOST and answer.count(LOST) < len(answer)
         raise LeaseLost("the write was refused, because its lock or job was lost").once_sent(is_partial)
