@@ -91,10 +91,15 @@ groups:
         annotations:
           summary: "the clocks of {{ $labels.instance }} and {{ $labels.peer }} differ by {{ $value | humanizeDuration }}"
       - alert: RaftfastStatesDiffer
-        expr: raftfast_states_different_total > 0
+        expr: increase(raftfast_states_different_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "members of {{ $labels.job }} have different states; the log of {{ $labels.instance }} names them"
+      - alert: RaftfastMemberRepaired
+        expr: raftfast_repair_backup_info and on (job, instance) increase(raftfast_states_repaired_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} differed from its cluster and was repaired; {{ $labels.path }} has its former state"
       # For `raftfast govern`.
       - alert: RaftfastNoPrimary
         expr: max by (job) (raftfast_governed_primary) < 1

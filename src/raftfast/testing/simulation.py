@@ -19,6 +19,7 @@ from raftfast.core.metadata.entries import NodeForget
 from raftfast.core.metadata.state import ClusterState
 from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import StateMachine
+from raftfast.typed.command_code import check_deterministic
 from raftfast.typed.state.state import State
 
 from .checks import catching_up
@@ -121,6 +122,8 @@ class Simulation:
         again: str | None = None,
     ) -> None:
         """Raises ValueError if only one of `state_machine` and `command` is given, or a single node has no machine."""
+        if state is not None:
+            check_deterministic(state())
         self._update: RollingUpdate | None = None
         if state is not None and updated_from is not None:
             self._update = RollingUpdate(self, updated_from, state)

@@ -17,7 +17,7 @@ from raftfast.core.orders import SnapshotOrder
 from raftfast.machine_calls import SnapshotCalls
 from raftfast.node import digest
 from raftfast.node.digest import digest_steps
-from raftfast.runtime import procedures, state_comparison
+from raftfast.runtime import procedures
 from raftfast.runtime.snapshots.compaction import Reason
 from raftfast.testing import CALM, Cluster, Simulation, SimulationFailure
 from raftfast.typed.router import Router
@@ -236,8 +236,8 @@ def test_digest_that_its_caller_closes_is_not_read_to_its_end() -> None:
 
 
 @pytest.mark.slow
-async def test_compaction_waits_for_the_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_comparison, "_PAUSE", 0.05)
+@pytest.mark.usefixtures("quick_comparisons")
+async def test_compaction_waits_for_the_comparison() -> None:
     may_read = threading.Event()
 
     class Compared(Counting):

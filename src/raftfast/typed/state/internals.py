@@ -80,6 +80,7 @@ class StateInternals(dispatch.Executor):
         "kept_rows",
         "made_with",
         "plan",
+        "refusals",
         "stand_in",
         "submit_command",
         "submit_commands",
@@ -104,8 +105,19 @@ class StateInternals(dispatch.Executor):
         """Encodes a command while other members may have another program. None if all have the same."""
         self.writable: Container[str] = plan.fields
         """The fields that may be set between commands."""
+        self.refusals: dict[bytes, str] = {}
+        """The error for each command that may not be called."""
         self.calls = {verb: functools.partial(self._propose, spec) for verb, spec in plan.commands.items()}
         """The functions that a caller gets as attributes of the state, by command name."""
+
+    def refuse(self, verb: bytes, reason: str) -> None:
+        """Makes each call of a command raise TypeError. The command is still applied if the log has it."""
+
+        def refused(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+            raise TypeError(reason)
+
+        self.refusals[verb] = reason
+        self.calls[verb] = functools.partial(refused)
 
     def _unknown(self, verb: bytes) -> Exception:
         name = verb[:80].decode(errors="replace")
@@ -244,12 +256,14 @@ class StateInternals(dispatch.Executor):
         return parts
 
     def _spec_of(self, call: Call[Any]) -> CommandSpec:
-        """Raises TypeError unless the call is one of this state's commands."""
+        """Raises TypeError unless the call is one of this state's commands, and may be made."""
         verb = call.command._verb_in(self.state) if isinstance(call, Call) else None
         if verb is None:
             given = call.command.owner if isinstance(call, Call) else type(call)
             kind = type(self.state).__name__
             raise TypeError(f"a call must be made by {kind}.<command>.call(), not by {given.__name__}")
+        if verb in self.refusals:
+            raise TypeError(self.refusals[verb])
         return self.plan.commands[verb]
 
 

@@ -12,11 +12,10 @@ from collections.abc import Awaitable, Callable, Iterator
 import pytest
 
 import raftfast
-from raftfast.runtime import state_comparison
 from raftfast.testing import Cluster
 from raftfast.valkey.store import KeyValueStore, encode_command
 
-pytestmark = pytest.mark.medium
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_comparisons")]
 
 numbers = itertools.count()
 
@@ -47,7 +46,7 @@ class Bytes(raftfast.StateMachine):
         return [b"%d" % self.number]
 
     def restore(self, pieces) -> None:
-        pass
+        list(pieces)
 
 
 class Compared(Bytes):
@@ -60,12 +59,6 @@ class Changing(Compared):
 
     def compared_state(self) -> tuple[str, list[bytes]]:
         return str(self.number), self.snapshot()
-
-
-@pytest.fixture(autouse=True)
-def _often(monkeypatch) -> None:
-    monkeypatch.setattr(state_comparison, "_PAUSE", 0.05)
-    monkeypatch.setattr(state_comparison, "_PAUSE_FACTOR", 1)
 
 
 def counted(cluster: Cluster, name: str) -> int:
@@ -103,26 +96,14 @@ async def test_different_states_are_logged_with_both_members(caplog) -> None:
         assert counted(cluster, "states_different") == 0
         assert min(counted(cluster, "module_bytes_out"), counted(cluster, "module_bytes_in")) > 0
         await state.mistake()
-        await cluster.wait_until(lambda: counted(cluster, "states_different") > 0)
+        await cluster.wait_until(lambda: "have different states" in caplog.text)
         places = [member.place for member in cluster.nodes[0]._member().state.nodes.values()]
         lines = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
+        lines = [line for line in lines if "installs a snapshot" not in line]
         assert lines
         for line in lines:
-            assert re.search(r"have different states after log entry \d+: find the command", line)
+            assert re.search(r"have different states after log entry \d+; see", line)
             assert sum(place in line for place in places) == 2
-
-
-async def test_new_members_get_the_state_of_a_leader_that_was_restarted() -> None:
-    """This is how docs/runbook.md repairs members with different states."""
-    async with Cluster(3, state=Account) as cluster:
-        await cluster.nodes[0].state.mistake()
-        await cluster.nodes[0].state.mistake()
-        for node in cluster.nodes.copy():
-            await cluster.restart(node)
-        leader = await cluster.leader()
-        balance = leader.state.balance
-        assert {node.state.balance for node in cluster.nodes} != {balance}
-        assert (await cluster.add_node()).state.balance == balance
 
 
 async def test_busy_cluster_with_equal_states_reports_no_difference() -> None:
@@ -156,13 +137,13 @@ async def test_state_machine_is_compared_only_if_it_has_compared_state(kind, dif
         assert (counted(cluster, "states_compared") > 0) is differs
 
 
-async def test_warning_about_a_value_of_a_wrong_type_names_the_field(caplog) -> None:
+async def test_warning_about_a_value_that_cannot_be_stored_names_the_field(caplog) -> None:
     class Halved(raftfast.State):
         balances: dict[str, int]
 
         @raftfast.command
         def halve(self) -> None:
-            self.balances["ann"] = 1 / 2  # type: ignore[assignment]
+            self.balances["ann"] = object()  # type: ignore[assignment]
 
     async with Cluster(2, state=Halved) as cluster:
         await cluster.nodes[0].state.halve()

@@ -1,0 +1,47 @@
+"""Connects the parts of `runtime.divergence` to a node's event loop and folder."""
+
+from __future__ import annotations
+
+from raftfast.runtime.background import repeat_until
+from raftfast.runtime.divergence.changed_code import CodeRecord, CodeWatch
+from raftfast.runtime.divergence.comparison import COMPARISON, Comparison, Pace
+from raftfast.runtime.divergence.interfaces import Code
+from raftfast.runtime.engine import Engine
+from raftfast.runtime.module_messages import Modules
+from raftfast.runtime.storage.kept_files import KeptFiles
+
+__all__ = ["compare_client", "has_other_code", "watch_member"]
+
+PACE = Pace()
+
+
+def compare_client(engine: Engine, code: Code, directory: str) -> None:
+    """Lets a client answer the comparisons of its member."""
+    modules = Modules(engine)
+    modules.handlers[COMPARISON] = Comparison(engine.driver, modules.send, code, KeptFiles(directory), PACE).receive
+
+
+def watch_member(engine: Engine, modules: Modules, code: Code, directory: str) -> CodeWatch:
+    """Checks a member's commands, and lets it take part in comparisons until it closes. Raises StorageError.
+
+    Call it before the member's first turn.
+    """
+    files = KeptFiles(directory)
+    watch = CodeWatch(engine.driver, code, files)
+    watch.check()
+    comparison = Comparison(engine.driver, modules.send, code, files, PACE)
+    modules.handlers[COMPARISON] = comparison.receive
+    engine.differing = comparison.differing
+
+    async def tick() -> None:
+        watch.tick()
+        comparison.tick()
+
+    repeat_until(engine.closing, "compare the states", tick, PACE.tick, engine.log)
+    return watch
+
+
+def has_other_code(code: Code, directory: str) -> bool:
+    """Returns whether the last member of a folder had other commands. Raises StorageError. Blocking."""
+    record = CodeRecord.read(KeptFiles(directory)) if code.text else None
+    return record is not None and bool(code.changes_since(record.code))

@@ -1,0 +1,60 @@
+"""What this package needs to know of a state machine's commands, and the files that it keeps."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
+
+from raftfast.runtime.storage import BackupHead, SnapshotFile
+
+__all__ = ["Change", "Code", "Files"]
+
+
+class Change(NamedTuple):
+    """A command whose source has changed. Its calls begin with `prefix`, and `part` says for people what is new."""
+
+    name: str
+    prefix: bytes
+    part: str
+
+
+class Code:
+    """The commands of a state machine. This class stands for those whose source is unknown."""
+
+    text = ""
+    """Describes the source, to be stored. Empty if it is unknown."""
+
+    refusals: Sequence[str] = ()
+    """The error for each command that may not be called, because it is nondeterministic."""
+
+    way_out = ""
+    """The environment variable that names the commands whose changes do not count."""
+
+    def changes_since(self, text: str) -> list[Change]:
+        """Returns the commands that would replay the log otherwise than those which `text` describes."""
+        return []
+
+    def last_call(self) -> int:
+        """Returns a number that changes whenever one of these commands is applied."""
+        return 0
+
+    def is_agreed(self) -> bool:
+        """Returns whether this process runs the program on which its cluster has agreed."""
+        return True
+
+    def compares_snapshot(self) -> bool:
+        """Returns whether `compared_state` gives the `LeveledMachine.compared_part` of `snapshot`."""
+        return False
+
+
+class Files(Protocol):
+    """The files in a member's folder. The calls block, and raise OSError or StorageError."""
+
+    def read_code(self) -> bytes:
+        """Returns what `write_code` has written, or no bytes."""
+
+    def write_code(self, data: bytes, /) -> None:
+        """Replaces the file durably, in one step."""
+
+    def save_backup(self, name: str, head: BackupHead, snapshot: SnapshotFile, /) -> str:
+        """Replaces the backup of this name durably, in one step. Returns its path."""

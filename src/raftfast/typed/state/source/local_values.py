@@ -1,0 +1,65 @@
+"""The functions and objects that give each process another value: clocks, chance and the environment."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import random
+from datetime import date
+
+__all__ = ["is_chance", "is_local", "is_local_call"]
+
+_LOCAL = {
+    "time": "time time_ns monotonic monotonic_ns perf_counter perf_counter_ns process_time thread_time",
+    "uuid": "uuid1 uuid4 uuid6 uuid7",
+    "builtins": "hash",
+    "posix": "urandom getpid",
+    "os": "getenv",
+    "_socket": "gethostname",
+    "platform": "node",
+    "random": "SystemRandom",
+    "secrets": "token_bytes token_hex token_urlsafe randbelow",
+    "django.utils.timezone": "now",
+    "django.utils.crypto": "get_random_string",
+    "arrow.api": "now utcnow",
+    "pendulum": "now today tomorrow yesterday",
+}
+"""Names by module, so that no library has to be imported."""
+
+_NEEDED_ARGUMENTS = {
+    ("time", "strftime"): 2,
+    ("time", "localtime"): 1,
+    ("time", "gmtime"): 1,
+    ("time", "ctime"): 1,
+    ("time", "asctime"): 1,
+    ("random", "Random"): 1,
+    ("django.utils.timezone", "localtime"): 1,
+    ("django.utils.timezone", "localdate"): 1,
+    ("bson.objectid", "ObjectId"): 1,
+}
+"""With fewer arguments than these, a call asks the clock or chance."""
+
+
+def _name_of(value: object) -> tuple[str, str]:
+    if not (inspect.isroutine(value) or isinstance(value, type)):
+        return "", ""
+    return getattr(value, "__module__", None) or "", getattr(value, "__name__", "")
+
+
+def is_chance(value: object) -> bool:
+    """Returns whether a value is a function of the module `random`, whose results follow from its last seed."""
+    return inspect.isroutine(value) and type(getattr(value, "__self__", None)) is random.Random
+
+
+def is_local(value: object) -> bool:
+    """Returns whether any use of a value gives each process another result."""
+    module, name = _name_of(value)
+    owner = getattr(value, "__self__", None) if name else None
+    if issubclass(type(owner), type) and issubclass(owner, date):  # type: ignore[arg-type]
+        return name in ("now", "utcnow", "today")
+    return value is os.environ or type(owner) is random.SystemRandom or name in _LOCAL.get(module, "").split()
+
+
+def is_local_call(function: object, argument_count: int) -> bool:
+    """Returns whether a call lacks the argument that would take the place of the clock or of chance."""
+    return argument_count < _NEEDED_ARGUMENTS.get(_name_of(function), 0)

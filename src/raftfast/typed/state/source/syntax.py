@@ -1,0 +1,79 @@
+"""The syntax tree of a function or class, without the parts that change no state."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+from collections.abc import Container
+from typing import Any
+
+__all__ = ["definition_of", "drop_reports", "text_of", "unread_in"]
+
+_REPORTS = frozenset(
+    {"print", "log", "debug", "info", "warning", "error", "exception", "critical", "observe", "timing", "gauge"}
+)
+"""The calls of a log or a metric."""
+
+
+def definition_of(function_or_class: Any) -> ast.FunctionDef | ast.ClassDef | None:
+    """Returns a new tree with the file's line numbers. Returns None for a lambda, or if there is no source."""
+    try:
+        lines, first = inspect.getsourcelines(function_or_class)
+        is_indented = lines[0][0].isspace()  # `dedent` would change strings of several lines
+        node = ast.parse("if 1:\n" * is_indented + "".join(lines)).body[0]
+    except (OSError, TypeError, SyntaxError):
+        return None
+    node = node.body[0] if isinstance(node, ast.If) else node
+    if not isinstance(node, ast.FunctionDef | ast.ClassDef):
+        return None
+    return ast.increment_lineno(node, first - 1 - is_indented)
+
+
+def text_of(node: object) -> str:
+    """Is like `ast.dump`, but gives the same text in each release of Python, and leaves type hints out."""
+    if isinstance(node, list):
+        return " ".join(filter(None, map(text_of, node)))
+    if isinstance(node, ast.Constant):
+        return ascii(node.value)
+    if isinstance(node, ast.JoinedStr):  # some releases put empty parts into an f-string
+        return f"f({text_of([each for each in node.values if getattr(each, 'value', None) != ''])})"
+    if isinstance(node, ast.AnnAssign):
+        return "" if node.value is None else text_of(ast.Assign([node.target], node.value))
+    if not isinstance(node, ast.AST):
+        return str(node)
+    fields = (f"{name}({text_of(value)})" for name, value in ast.iter_fields(node) if value not in (None, []))
+    return f"{type(node).__name__}({''.join(fields)})"
+
+
+def drop_reports(body: ast.AST, variables: Container[str]) -> None:
+    """Removes the statements that only call a log or a metric. A method of one of the `variables` may do more."""
+
+    def is_report(node: object) -> bool:
+        match node:
+            case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name) as func)) if name in _REPORTS:
+                if any(isinstance(each, ast.Name) and each.id == "self" for each in getattr(node.value, "args", ())):
+                    return False  # a function that gets the state is a helper, whatever its name is
+                called: ast.expr = func
+                while isinstance(called, ast.Attribute | ast.Call):
+                    called = called.func if isinstance(called, ast.Call) else called.value
+                return isinstance(called, ast.Name) and called.id not in variables
+        return False
+
+    for node in ast.walk(body):
+        for name, value in ast.iter_fields(node):
+            if isinstance(value, list):
+                setattr(node, name, [each for each in value if not is_report(each)])
+
+
+def unread_in(body: ast.AST) -> set[ast.AST]:
+    """Returns the parts of values that only go into variables which nothing reads, such as the start of a timing."""
+    names = [each for each in ast.walk(body) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Load)]
+    assignments = [each for each in ast.walk(body) if isinstance(each, ast.Assign)]
+    unread: set[ast.AST] = set()
+    for node in sorted(assignments, key=lambda each: -each.lineno):
+        own = set(ast.walk(node))
+        read = {each.id for each in names if each not in unread and each not in own}
+        is_plain = not any(each.args or each.keywords for each in own if isinstance(each, ast.Call))
+        if is_plain and all(isinstance(each, ast.Name) and each.id not in read for each in node.targets):
+            unread |= own
+    return unread

@@ -1,0 +1,205 @@
+"""No changed command replays calls that may have been answered."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Any
+
+import pytest
+
+from client_cluster import site, until
+from raftfast import Config, Node, Rejected, StorageError, cli
+from raftfast.testing import Cluster
+from written_releases import Releases
+
+pytestmark = pytest.mark.medium
+
+SHOP = """
+import raftfast
+
+class Shop(raftfast.State):
+    balance: int = 0
+
+    @raftfast.command
+    def pay(self, amount: int) -> None:
+        self.balance += {}
+
+    @raftfast.command
+    def clear(self) -> None:
+        self.balance = 0
+"""
+
+
+@pytest.fixture
+def shops(tmp_path, monkeypatch) -> dict[str, Any]:
+    releases = Releases(tmp_path, monkeypatch)
+    bodies = {"first": "amount", "rewritten": "0 + amount", "changed": "amount - 1"}
+    return {name: releases.load(SHOP.format(body)).Shop for name, body in bodies.items()}
+
+
+@pytest.fixture
+def never_quiet(monkeypatch) -> None:
+    monkeypatch.setattr("raftfast.runtime.divergence.changed_code.CodeWatch._store", lambda *args: None)
+
+
+def counted(nodes: list[Node[Any]], name: str) -> int:
+    return sum(node.status().counters.get(name, 0) for node in nodes)
+
+
+async def pay_and_die(folder: Any, kind: Any) -> None:
+    node = Node(folder, state=kind())
+    await node.start()
+    await node.state.pay(100)
+    await node.abort()
+
+
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("mode", ["member", "auto"])
+@pytest.mark.parametrize(("way_out", "balance"), [("the previous release", 100), ("the variable", 99)])
+async def test_killed_lone_node_refuses_and_names_both_ways_out(shops, tmp_path, monkeypatch, mode, way_out, balance):
+    folder = tmp_path / "data"
+    await pay_and_die(folder, shops["first"])
+    for _ in range(2):
+        with pytest.raises(
+            StorageError, match=r"calls of pay, .* its body\. Start the previous .*RAFTFAST_REPLAY=pay "
+        ):
+            await Node(folder, state=shops["changed"](), mode=mode).start()
+    if way_out == "the variable":
+        monkeypatch.setenv("RAFTFAST_REPLAY", "pay")
+    else:
+        async with Node(folder, state=shops["first"]()):
+            pass
+    async with Node(folder, state=shops["changed"](), mode=mode) as node:
+        assert node.state.balance == balance
+
+
+@pytest.mark.usefixtures("never_quiet")
+async def test_graceful_stop_does_not_vouch_for_the_next_run(shops, tmp_path) -> None:
+    async with Node(tmp_path / "data", state=shops["first"]()) as node:
+        await node.state.pay(1)
+    await pay_and_die(tmp_path / "data", shops["first"])
+    with pytest.raises(StorageError, match="calls of pay"):
+        await Node(tmp_path / "data", state=shops["changed"]()).start()
+
+
+@pytest.mark.usefixtures("never_quiet")
+async def test_calls_of_other_commands_are_replayed(shops, tmp_path) -> None:
+    node = Node(tmp_path / "data", state=shops["first"](balance=5))
+    await node.start()
+    await node.state.clear()
+    await node.abort()
+    async with Node(tmp_path / "data", state=shops["changed"](balance=5)) as node:
+        assert node.state.balance == 0
+
+
+@pytest.mark.usefixtures("quick_comparisons")
+async def test_quiet_lone_node_can_be_killed_and_edited(shops, tmp_path) -> None:
+    node = Node(tmp_path / "data", state=shops["first"]())
+    await node.start()
+    await node.state.pay(100)
+    applied = node.status().last_applied
+    await until(lambda: node._known().driver.storage.stored_index >= applied)
+    await node.abort()
+    async with Node(tmp_path / "data", state=shops["changed"]()) as node:
+        assert node.state.balance == 100
+
+
+@pytest.mark.parametrize("text", ["{", "[]", '{"code": 1, "since": 0, "has_stopped": true}'])
+async def test_damaged_record_names_its_cure(shops, tmp_path, text: str) -> None:
+    await pay_and_die(tmp_path / "data", shops["first"])
+    (tmp_path / "data" / "raftfast.code").write_text(text)
+    with pytest.raises(StorageError, match=r"raftfast\.code is damaged: remove that file"):
+        await Node(tmp_path / "data", state=shops["first"]()).start()
+
+
+@pytest.mark.usefixtures("never_quiet")
+async def test_worker_with_other_code_does_not_make_its_copy_the_state(shops, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("raftfast.runtime.divergence.comparison.Comparison.tick", lambda self: None)
+    old, new = (Node(tmp_path / "data", state=shops[name](), mode="auto") for name in ("first", "changed"))
+    async with old, new:
+        await old.state.pay(100)
+        await until(lambda: new.state.balance == 99)
+        await old.close()
+        await until(lambda: new.status().standing == "member" and new.ready)
+        assert new.state.balance == 100
+
+
+async def deployed(cluster: Cluster, kinds: list[Any], kind: Any, places: list[int]) -> None:
+    kinds.append(kind)
+    for at in places:
+        await cluster.restart(cluster.nodes[at])
+
+
+@pytest.mark.usefixtures("quick_comparisons")
+async def test_graceful_rolling_deploy_needs_no_snapshot(shops) -> None:
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        await cluster.nodes[0].state.pay(100)
+        for at in range(3):
+            await deployed(cluster, kinds, shops["rewritten"], [at])
+            await cluster.nodes[at].state.pay(1)
+        await until(lambda: [node.state.balance for node in cluster.nodes] == [103] * 3)
+        assert counted(cluster.nodes, "snapshots_installed") == 0
+
+
+async def paid_and_killed(cluster: Cluster, places: list[int]) -> None:
+    for node in cluster.nodes:
+        await node.barrier()
+    await cluster.nodes[0].state.pay(100)
+    await until(lambda: all(node.state.balance == 100 for node in cluster.nodes))
+    await until(lambda: all(node.status().durable_index >= node.status().last_applied for node in cluster.nodes))
+    await asyncio.gather(*(cluster.kill(cluster.nodes[at]) for at in places))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick_comparisons")
+@pytest.mark.parametrize("killed", [[0, 1], [0, 1, 2]], ids=["two", "all"])
+async def test_killed_members_get_the_state_from_one_with_the_previous_release(shops, killed, capsys) -> None:
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        await paid_and_killed(cluster, killed)
+        await deployed(cluster, kinds, shops["changed"], killed)
+        if len(killed) == 3:
+            await cluster.leader()
+            assert await asyncio.to_thread(cli.run, ["status", f"127.0.0.1:{cluster.nodes[0].bus_port}"]) == 0
+            status = capsys.readouterr().out
+            assert re.search("calls of pay.*Start the previous release.*RAFTFAST_REPLAY=pay", status)
+            assert not any(node.ready for node in cluster.nodes)
+            with pytest.raises(Rejected, match="keeps its log"):
+                await cluster.nodes[1].compact()
+            await deployed(cluster, kinds, shops["first"], [1])
+        await until(lambda: all(node.ready for node in cluster.nodes))
+        assert [node.state.balance for node in cluster.nodes] == [100] * 3
+        assert counted(cluster.nodes, "states_repaired") == 0
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick_comparisons")
+async def test_cluster_below_level_5_does_not_wait_for_a_snapshot(shops) -> None:
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1](), config=Config(node_timeout=1.0, max_level=4)) as cluster:
+        await paid_and_killed(cluster, [0, 1, 2])
+        await deployed(cluster, kinds, shops["rewritten"], [0, 1, 2])
+        await until(lambda: all(node.ready and node.state.balance == 100 for node in cluster.nodes))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick_comparisons")
+async def test_member_with_a_changed_command_stops_at_its_third_repair(shops, tmp_path) -> None:
+    async with site(tmp_path, 3, each=lambda: {"state": shops["first"]()}) as made:
+        sound = made.members[1]
+        await made.members[0].close()
+        odd = await made.server(0, state=shops["changed"]())
+        paid = 0
+        while odd.failure is None:
+            await sound.state.pay(1)
+            paid += 1
+            await asyncio.sleep(0.01)
+        assert "in spite of 2 repairs" in str(odd.failure)
+        assert sorted(path.name for path in (tmp_path / "server-0").glob("differed-*")) == [
+            "differed-first.backup",
+            "differed-last.backup",
+        ]
+        await sound.state.pay(1)
+        assert sound.state.balance == paid + 1

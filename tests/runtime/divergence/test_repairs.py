@@ -1,0 +1,240 @@
+"""A member or client that differs gets the state that counts."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from dataclasses import dataclass
+from typing import Any
+
+import pydantic
+import pytest
+from prometheus_client import CollectorRegistry
+
+import raftfast
+from client_cluster import Ledger, site, until
+from raftfast import Config, Node, cli
+from raftfast.metrics import NodeCollector
+from raftfast.runtime.divergence.digests import Digest
+from raftfast.runtime.divergence.verdicts import RepairPauses, verdict_of
+from raftfast.runtime.storage.kept_files import KeptFiles
+from raftfast.testing import Cluster
+
+pytestmark = pytest.mark.usefixtures("quick_comparisons")
+
+
+def counted(nodes: list[Node[Any]], name: str = "states_repaired") -> int:
+    return sum(node.status().counters.get(name, 0) for node in nodes)
+
+
+async def compared(nodes: list[Node[Any]], times: int = 6) -> None:
+    before = counted(nodes, "states_compared")
+    await until(lambda: counted(nodes, "states_compared") >= before + times)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_leader", [False, True], ids=["follower", "leader"])
+async def test_member_is_repaired_and_names_its_backup(is_leader: bool, capsys, caplog) -> None:
+    async with Cluster(3, state=Ledger) as cluster:
+        odd = await cluster.leader() if is_leader else (await cluster.followers())[0]
+        await odd.state.add("ann")
+        odd.state.entries.append("outside")
+        await until(lambda: counted([odd]) and odd.ready)
+        assert await odd.state.add("bob") == 2
+        await until(lambda: all(node.state.entries == ["ann", "bob"] for node in cluster.nodes))
+        assert counted(cluster.nodes) == 1
+
+        path = odd._member().doubt.backup
+        assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
+        assert f"{path} has that state" in caplog.text
+        assert await asyncio.to_thread(cli.run, ["dump", path]) == 0
+        assert "outside" in capsys.readouterr().out
+        assert await asyncio.to_thread(cli.run, ["status", f"127.0.0.1:{odd.bus_port}"]) == 0
+        status = capsys.readouterr().out
+        assert "REPAIRED" in status
+        assert path in "".join(status.split())
+        registry = CollectorRegistry()
+        registry.register(NodeCollector(odd))
+        assert registry.get_sample_value("raftfast_states_repaired_total") == 1
+        assert registry.get_sample_value("raftfast_repair_backup_info", {"path": path}) == 1
+
+
+@pytest.mark.medium
+async def test_quiet_cluster_keeps_the_state_of_its_only_right_member() -> None:
+    async with Cluster(3, state=Ledger) as cluster:
+        leader = await cluster.leader()
+        await leader.state.add("ann")
+        await until(lambda: all(node.ready and node.status().agreed_program for node in cluster.nodes))
+        await compared(cluster.nodes)
+        for node in (leader, (await cluster.followers())[0]):
+            node.state.entries.clear()
+        await until(lambda: counted(cluster.nodes) == 2)
+        assert [node.state.entries for node in cluster.nodes] == [["ann"]] * 3
+
+
+@pytest.mark.medium
+async def test_member_in_doubt_serves_nothing_until_its_backup_is_saved(monkeypatch) -> None:
+    loop = asyncio.get_running_loop()
+    may_save = asyncio.Event()
+    save = KeptFiles.save_backup
+
+    def save_later(*args: Any) -> str:
+        asyncio.run_coroutine_threadsafe(may_save.wait(), loop).result()
+        return save(*args)
+
+    monkeypatch.setattr(KeptFiles, "save_backup", save_later)
+    async with Cluster(3, state=Ledger) as cluster:
+        leader = await cluster.leader()
+        odd, sound = await cluster.followers()
+        await odd.state.add("ann")
+        await until(lambda: odd.ready)
+        try:
+            odd.state.entries.clear()
+            await until(lambda: not odd.ready)
+            read = asyncio.ensure_future(odd.barrier())
+            await cluster.kill(sound)
+            await leader.state.add("bob")  # the member in doubt is part of the quorum
+            assert "differs from that of the cluster" in odd.status().waits_for
+            assert (read.done(), odd.state.entries) == (False, [])
+        finally:
+            may_save.set()
+        await read
+        await until(lambda: odd.state.entries == ["ann", "bob"])
+
+
+@pytest.mark.medium
+async def test_member_that_cannot_save_a_backup_keeps_its_state_and_serves(monkeypatch, caplog) -> None:
+    def fail(*args: object) -> str:
+        raise OSError("no space left")
+
+    monkeypatch.setattr(KeptFiles, "save_backup", fail)
+    async with Cluster(3, state=Ledger) as cluster:
+        odd, _ = await cluster.followers()
+        await odd.state.add("ann")
+        odd.state.entries.append("outside")
+        await until(lambda: "can't save a backup (no space left)" in caplog.text)
+        assert await odd.state.add("bob") == 3
+        assert counted(cluster.nodes) == 0
+
+
+@pytest.mark.medium
+async def test_nothing_is_repaired_below_level_5(caplog) -> None:
+    async with Cluster(3, state=Ledger, config=Config(node_timeout=1.0, max_level=4)) as cluster:
+        odd, _ = await cluster.followers()
+        await odd.state.add("ann")
+        await until(lambda: odd.ready)
+        odd.state.entries.clear()
+        await until(lambda: counted(cluster.nodes, "states_different") > 5)
+        assert (odd.ready, odd.state.entries) == (True, [])
+        assert caplog.text.count("different states after") == 1
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("size", [1, 3])
+async def test_client_loads_the_state_again(size: int, tmp_path) -> None:
+    async with site(tmp_path, size) as made:
+        client = await made.client()
+        await client.state.add("ann")
+        client.state.entries.clear()
+        await until(lambda: client.state.entries == ["ann"])
+        assert await client.state.add("bob") == 2
+        assert (counted([client]), counted(made.members)) == (1, 0)
+
+
+class Model(pydantic.BaseModel):
+    share: int = 0
+
+
+@dataclass
+class Plain:
+    share: int = 0
+
+
+@dataclass(slots=True)
+class Wider:
+    share: int = 0
+    owner: str = ""
+
+
+@dataclass
+class Empty:
+    pass
+
+
+def flags_of(record: Any, container: Any = dict, version: int = 1, **more: Any) -> Any:
+    def put(self: Any, name: str) -> None:
+        self.flags[name] = record()
+
+    hints = {"flags": container[str, record], **more}
+    body = {"__annotations__": hints, "put": raftfast.command(put)}
+    return type("Flags", (raftfast.State,), body, version=version)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        pytest.param(flags_of(Model), flags_of(Plain), id="pydantic to a dataclass"),
+        pytest.param(flags_of(Plain), flags_of(Model), id="a dataclass to pydantic"),
+        pytest.param(flags_of(Plain), flags_of(Wider, notes=list[str]), id="new fields"),
+        pytest.param(flags_of(Empty), flags_of(Plain), id="the first field of a record"),
+        pytest.param(flags_of(Plain), flags_of(Plain, raftfast.LargeDict), id="a LargeDict"),
+        pytest.param(flags_of(Plain, notes=list[str]), flags_of(Plain, version=2), id="a deleted field"),
+    ],
+)
+async def test_allowed_update_causes_no_repair(old: Any, new: Any) -> None:
+    kinds = [old]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        await cluster.nodes[0].state.put("first")
+        kinds.append(new)
+        for at in range(3):
+            await cluster.restart(cluster.nodes[at])
+            await until(lambda: all(node.ready for node in cluster.nodes))
+            await cluster.nodes[at].state.put(str(at))
+            await asyncio.sleep(0.5)  # members of different forms are not compared, so nothing tells of a round
+            assert counted(cluster.nodes, "states_different") == 0
+        await compared(cluster.nodes)
+        assert counted(cluster.nodes, "states_different") == 0
+
+
+def votes(text: str) -> list[Digest]:
+    """A capital letter stands for a voter that does not run the agreed program."""
+    return [Digest("form", each.lower(), "other" if each.isupper() else "agreed", "") for each in text]
+
+
+@pytest.mark.parametrize(
+    ("given", "voters", "standing", "counts"),
+    [
+        ("ab", 3, "", None),
+        ("abb", 3, "", "b"),
+        ("bb", 3, "", "b"),
+        ("abc", 3, "", "a"),
+        ("abbcc", 5, "", "a"),
+        ("Abc", 3, "", None),
+        ("aab", 3, "b", "b"),
+        ("aa", 3, "b", None),
+        ("acc", 3, "b", "c"),
+    ],
+)
+def test_state_that_counts(given: str, voters: int, standing: str, counts: str | None) -> None:
+    verdict = verdict_of(votes(given), voters, next(iter(votes(standing)), None))
+    assert (verdict and verdict.state) == counts
+
+
+def test_no_other_program_outvotes_the_agreed_one() -> None:
+    agreed, other = votes("aB")
+    assert (agreed.overrules(other), other.overrules(agreed)) == (True, False)
+
+
+def test_pause_doubles_until_no_repair_was_needed_for_the_longest_one() -> None:
+    pauses = RepairPauses(1, 4)
+    now = 0.0
+    for expected in [(1, 1), (2, 2), (3, 4), (4, 4)]:
+        assert pauses.is_due(now)
+        assert pauses.next_for("a", now) == expected
+        pauses.on_begun("a", *expected, now)
+        now += expected[1]
+        assert not pauses.is_due(now - 0.1)
+    assert pauses.next_for("b", now + 3.9) == (1, 4)
+    assert pauses.next_for("a", now + 4) == (1, 1)

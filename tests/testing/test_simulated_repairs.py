@@ -1,0 +1,47 @@
+"""The simulated runs of members that differ pass, and fail if a rule is taken out."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftfast.runtime.divergence import comparison
+from raftfast.runtime.divergence.changed_code import CodeWatch
+from raftfast.runtime.divergence.verdicts import RepairPauses, verdict_of
+from raftfast.testing import SimulationFailure
+from scenarios.repairs import EPISODES, Repairs
+
+pytestmark = pytest.mark.medium
+
+
+def run(episode: str) -> None:
+    for seed in (1, 2):
+        Repairs(seed, 3, episodes=[episode]).run(duration=0)
+
+
+@pytest.mark.parametrize("episode", EPISODES)
+def test_episode_passes(episode: str) -> None:
+    run(episode)
+
+
+@pytest.mark.slow
+@pytest.mark.raft_seeds(seeds=range(4))
+def test_members_end_equal_after_faults(raft_seed: int) -> None:
+    Repairs(raft_seed, 3 + 2 * (raft_seed % 2)).run()
+
+
+def test_run_fails_if_changed_commands_replay_the_log(monkeypatch) -> None:
+    monkeypatch.setattr(CodeWatch, "check", lambda self: None)
+    with pytest.raises(SimulationFailure, match="another state than the one that was acknowledged"):
+        run("kill_and_change")
+
+
+def test_run_fails_if_the_earlier_verdict_does_not_count(monkeypatch) -> None:
+    monkeypatch.setattr(comparison, "verdict_of", lambda votes, count, standing: verdict_of(votes, count, None))
+    with pytest.raises(SimulationFailure, match="another state than the one that was acknowledged"):
+        run("quiet_changes")
+
+
+def test_run_fails_if_repairs_do_not_pause(monkeypatch) -> None:
+    monkeypatch.setattr(RepairPauses, "is_due", lambda self, now: True)
+    with pytest.raises(SimulationFailure, match=r"repairs within \d+ node timeouts"):
+        run("lasting_dice")

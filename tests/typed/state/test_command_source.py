@@ -1,0 +1,257 @@
+"""The source of a command tells whether it is nondeterministic, and whether a release has changed it."""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import Any
+
+import pytest
+
+import raftfast
+from raftfast.testing import Cluster, Simulation
+from raftfast.typed.command_code import CommandCode, refuse_nondeterministic
+from raftfast.typed.router import Router
+from written_releases import Releases
+
+SHOP = """
+import datetime, logging, os, random, secrets, time, uuid, raftfast
+from dataclasses import dataclass, field
+from datetime import date
+from time import time as now
+{top}
+
+def new_id():
+    return uuid.uuid4().hex
+
+@dataclass
+class Order:
+    count: int = {count}
+    id: str = field(default_factory=new_id)
+
+    def touch(self):
+        self.count = int(time.time())
+
+    def update(self):
+        self.count = int(time.time())
+
+    def add_one(self):
+        self.count += {step}
+
+class Shop(raftfast.State{version}):
+    free: set[str]
+    numbers: set[int]
+    names: list[str]
+    counts: list[int]
+    orders: dict[str, Order]
+    value: object = None
+
+    def _stamp(self):
+        return time.time_ns()
+
+    @raftfast.command(deterministic=True)
+    def vouched(self) -> None:
+        self.value = hash(1)
+
+    @raftfast.command
+    def run(self, name: str, tags: list[str], n: int = {default}) -> object:
+        {body}
+{more}
+"""
+
+DJANGO = """
+import types
+timezone = types.ModuleType("django.utils.timezone")
+exec("def now(): pass\\ndef localdate(value=None): pass", vars(timezone))
+"""
+
+LAZY = """
+class Lazy:
+    def __getattribute__(self, name):
+        WOKEN.append(name)
+        raise RuntimeError("the settings are not configured")
+WOKEN = []
+settings = Lazy()
+"""
+
+
+@pytest.fixture
+def shop(tmp_path, monkeypatch) -> Any:
+    releases = Releases(tmp_path, monkeypatch)
+
+    def load(body: str, **changes: object) -> Any:
+        fields = {"top": DJANGO, "count": 0, "step": 1, "version": "", "default": 0, "more": ""} | changes
+        return releases.load(SHOP.format(body=body.replace("\n", "\n        "), **fields)).Shop
+
+    return load
+
+
+@pytest.mark.parametrize(
+    ("body", "found"),
+    [
+        ("self.value = time.time()", "time.time"),
+        ("self.value = now()", "now"),
+        ("self.value = datetime.datetime.now(datetime.UTC)", "datetime.datetime.now"),
+        ("return date.today()", "date.today"),
+        ("self.value = time.strftime('%H')", "time.strftime('%H')"),
+        ("self.value = timezone.now()", "timezone.now"),
+        ("self.value = timezone.localdate()", "timezone.localdate()"),
+        ("random.shuffle(self.names)", "random.shuffle"),
+        ("self.value = random.Random().random()", "random.Random()"),
+        ("self.value = secrets.token_hex()", "secrets.token_hex"),
+        ("self.value = secrets.choice(tags)", "secrets.choice"),
+        ("self.value = os.environ['FEE']", "os.environ"),
+        ("self.value = hash(name) % 8", "hash"),
+        ("import uuid as u\nself.value = u.uuid4()", "u.uuid4"),
+        ("began = time.time()\nself.value = began", "time.time"),
+        ("self.value = new_id()", "uuid.uuid4"),
+        ("self.value = self._stamp()", "time.time_ns"),
+        ("self.orders[name] = Order(n)", "uuid.uuid4"),
+        ("self.orders[name].touch()", "time.time"),
+        ("return self.free.pop()", "self.free.pop()"),
+        ("return next(iter(self.free - {name}))", "next(iter(self.free - {name}))"),
+        ("self.names = list(set(self.names + [name]))", "list(set(self.names + [name]))"),
+        ("self.orders[name].id = ','.join(set(tags))", "','.join(set(tags))"),
+        ("self.names = [*self.free]", "[*self.free]"),
+    ],
+)
+def test_nondeterministic_command_is_found_with_its_line(shop, body: str, found: str) -> None:
+    (refusal,) = refuse_nondeterministic(shop(body)())
+    match = re.match(rf"Shop\.run uses `{re.escape(found)}` \((.+), line (\d+)\), .*deterministic=True", refusal)
+    assert match, refusal
+    with open(match[1]) as file:
+        assert found in file.read().splitlines()[int(match[2]) - 1]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "logging.debug('%s at %s', name, datetime.datetime.now())",
+        "began = time.monotonic()\nself.value = n\ntook = time.monotonic() - began\nlogging.info('%f', took)",
+        "self.names.sort(key=str.lower)",
+        "self.value = random.Random(n).random()",
+        "random.seed(n)\nself.value = random.random()",
+        "self.value = time.strftime('%H', time.gmtime(n))",
+        "self.value = timezone.localdate(name)",
+        "self.value = datetime.datetime.fromisoformat(name)",
+        "self.value = uuid.uuid5(uuid.NAMESPACE_DNS, name)",
+        "return secrets.compare_digest(name, 'a')",
+        "self.orders[name] = Order(n, name)",
+        "self.orders[name] = Order(id=name)",
+        "self.orders.update({})",
+        "hash = name\nself.value = hash",
+        "self.value = sorted(tags, key=lambda hash: hash)",
+        "self.names = sorted(set(tags))",
+        "self.names = list(set(tags))\nself.names.sort()",
+        "self.counts = list(set(self.counts))",
+        "self.value = len(list(set(tags)))",
+        "for each in list(self.free): self.free.discard(each)",
+        "return list(self.free)",
+        "while self.numbers: self.value += self.numbers.pop()",
+        "return self.names.pop()",
+        "Shop.vouched(self)",
+    ],
+)
+def test_sound_command_is_not_refused(shop, body: str) -> None:
+    kind = shop(body)
+    assert refuse_nondeterministic(kind()) == []
+    assert "its body" in code_of(kind).text  # the reader has not given up
+
+
+def test_lazy_settings_are_not_woken(shop) -> None:
+    kind = shop("self.value = settings.FEE + time.time()", top=LAZY)
+    assert len(refuse_nondeterministic(kind())) == 1
+    assert kind.run.function.__globals__["WOKEN"] == []
+
+
+def test_class_without_source_is_left_alone() -> None:
+    names: dict[str, Any] = {}
+    text = (
+        "import raftfast, time\nclass A(raftfast.State):\n @raftfast.command\n def a(self) -> float: return time.time()"
+    )
+    exec(compile(text, "<no file>", "exec", dont_inherit=True), names)
+    assert refuse_nondeterministic(names["A"]()) == []
+    assert code_of(names["A"]).text == ""
+
+
+@pytest.mark.medium
+async def test_node_names_the_command_and_refuses_its_calls_but_replays_its_log(shop, tmp_path, caplog) -> None:
+    body = "self.names.append(name)\nself.value = 0 * time.time()"
+    old = shop(body)
+    old.run.is_vouched_for = True
+    node = raftfast.Node(tmp_path / "data", state=old())
+    await node.start()
+    await node.state.run("ann", [])
+    await node.abort()
+    new = shop(body)
+    async with raftfast.Node(tmp_path / "data", state=new()) as node:
+        (line,) = (each.getMessage() for each in caplog.records if each.levelno == logging.ERROR)
+        assert "Shop.run uses `time.time`" in line
+        with pytest.raises(TypeError, match=r"Shop\.run uses `time\.time`"):
+            await node.state.run("bob", [])
+        with pytest.raises(TypeError, match=r"Shop\.run uses"):
+            await node.call_many([new.vouched.call(), new.run.call("bob", [])])
+        assert (node.state.names, node.state.value) == (["ann"], 0)
+        await node.state.vouched()
+        assert node.state.value == 1
+
+
+@pytest.mark.medium
+async def test_clusters_of_tests_fail_without_a_call(shop) -> None:
+    kind = shop("self.value = time.time()")
+    with pytest.raises(TypeError, match=r"Shop\.run uses `time\.time`"):
+        await Cluster(1, state=kind).start()
+    with pytest.raises(TypeError, match=r"Shop\.run uses `time\.time`"):
+        Simulation(1, state=kind)
+
+
+def code_of(kind: Any) -> CommandCode:
+    state = kind()
+    return CommandCode(Router(state), state)
+
+
+BODY = "total = n + FEE\nself.orders[name] = Order(id=name)\nself.orders[name].add_one()\nreturn total"
+BEFORE = """
+    @run.before(2)
+    def _run_1(self, name: str, tags: list[str], n: int = 0) -> object:
+        """ + BODY.replace("\n", "\n        ")
+
+
+@pytest.mark.parametrize(
+    ("changes", "part"),
+    [
+        ({}, None),
+        ({"body": f'"""Text."""\n# comment\nlogging.info("%d", os.getpid())\n{BODY}'}, None),
+        ({"body": BODY.replace("total = n + FEE", "total: int = (n\n  + FEE)").replace("total", "sum_")}, None),
+        ({"body": "return 5", "version": ", version=2", "more": BEFORE}, None),
+        ({"body": "return 5", "version": ", version=2"}, "its body"),
+        ({"body": BODY.replace("+", "-")}, "its body"),
+        ({"top": "FEE = 2"}, "FEE"),
+        ({"count": 5}, "the default of Order.count"),
+        ({"step": 2}, "Order.add_one"),
+        ({"default": 1}, "the default of argument 3 of it"),
+    ],
+)
+def test_only_a_change_of_behaviour_counts(shop, changes: dict[str, Any], part: str | None, monkeypatch) -> None:
+    first = {"body": BODY, "top": "FEE = 1"}
+    old, new = code_of(shop(**first)), code_of(shop(**first | changes))
+    assert [(each.name, each.part) for each in new.changes_since(old.text)] == ([("run", part)] if part else [])
+    monkeypatch.setenv("RAFTFAST_REPLAY", "other,run")
+    assert new.changes_since(old.text) == []
+
+
+def test_early_removal_of_a_before_method_is_a_change(shop) -> None:
+    second = {"body": "return 5", "top": "FEE = 1", "version": ", version=2"}
+    old = code_of(shop(**second, more=BEFORE))
+    assert [each.name for each in code_of(shop(**second)).changes_since(old.text)] == ["run"]
+
+
+@pytest.mark.medium
+async def test_field_is_neither_deleted_nor_replaced_outside_a_command(shop, tmp_path) -> None:
+    async with raftfast.Node(tmp_path / "data", state=shop("self.names.append(name)")()) as node:
+        await node.state.run("ann", [])
+        with pytest.raises(AttributeError, match=r"Shop\.names can only be changed by a command"):
+            del node.state.names
+        assert node.state.names == ["ann"]
+        with pytest.raises(AttributeError, match=r"Shop\.names can only be changed by a command"):
+            node.state.names += ["bob"]
