@@ -30,8 +30,6 @@ STEPS = 16
 _ALARMS = re.compile("^(?!refused the snapshot).*(docs/updating.md|can differ|different state|Traceback)", re.DOTALL)
 """What no node may log in a sound history, unless it refuses to go on."""
 
-_OTHER_ZONE = re.compile(r"another default for put\(\)\.item\.zone than .* The members had different defaults")
-
 
 class Backup(NamedTuple):
     file: object
@@ -79,9 +77,7 @@ class History:
                 await self._check(chance=0.4)
             await self._end()
             texts = [each.getMessage() for each in log.buffer if logging.WARNING <= each.levelno < logging.CRITICAL]
-            alarms = [each for each in texts if _ALARMS.search(each) and not _OTHER_ZONE.search(each)]
-            if ("agreement skips the client's release",) in self.events:  # docs/reference/state.md has this false alarm
-                alarms = [each for each in alarms if "another default" not in each]
+            alarms = [each for each in texts if _ALARMS.search(each)]
             assert not alarms, alarms[0]
         except BaseException:
             for release, source in self._service.sources.items():

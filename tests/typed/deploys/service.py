@@ -258,7 +258,6 @@ class Service:
             who = f"node {at} with {self.runs[at]}, in a cluster that has agreed on {self.model.agreed}"
             assert self._has_agreed(at, self.model.agreed), f"{who}, has another agreed program"
             assert not self.model.must_stop(self.runs[at]), f"{who}, has not stopped"
-            assert at == CLIENT or not self.nodes[at]._machine.machine.needs_log, f"{who}, would not compact at a stop"
             differences = list(self._differences(at, self.model))
             assert not differences, f"{who}: {differences[0]}"
 

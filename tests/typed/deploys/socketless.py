@@ -143,7 +143,7 @@ class ListNode(Shared[Any]):
         self.applied = snapshot.index
 
     def _store(self) -> None:
-        self._router.wants_compaction = self._router.needs_log = False
+        self._router.wants_compaction = False
         if not self.facts.is_client:
             self._site.stored[self._at] = self.snapshot()
 
@@ -155,13 +155,17 @@ class ListNode(Shared[Any]):
 
     async def barrier(self) -> None:
         self.follow()
+        peers = [each for each in self._site.nodes.values() if each.applied == self.applied and each.facts.is_ready]
+        states: dict[str, bytes] = {}
+        for form, pieces in filter(None, (each._router.compared_state() for each in peers)):
+            state = b"".join(pieces)
+            assert states.setdefault(form, state) == state, f"a false verdict: {states[form][-900:]} {state[-900:]}"
 
     async def compact(self) -> None:
         self._store()
 
     async def close(self) -> None:
-        if not self._router.needs_log:
-            self._store()
+        self._store()
         await self.abort()
 
     async def abort(self) -> None:

@@ -240,6 +240,11 @@ def test_only_a_change_of_behaviour_counts(shop, changes: dict[str, Any], part: 
     assert new.changes_since(old.text) == []
 
 
+def test_constant_in_a_default_counts(shop) -> None:
+    old, new = (code_of(shop("return n", default="NIGHTS", top=f"NIGHTS = {each}")) for each in (1, 2))
+    assert [each.part for each in new.changes_since(old.text)] == ["NIGHTS"]
+
+
 def test_early_removal_of_a_before_method_is_a_change(shop) -> None:
     second = {"body": "return 5", "top": "FEE = 1", "version": ", version=2"}
     old = code_of(shop(**second, more=BEFORE))

@@ -10,8 +10,8 @@ import sys
 import sysconfig
 import zlib
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from datetime import date, timedelta
 from decimal import Decimal
 from functools import cache
@@ -94,6 +94,14 @@ class Source:
     def _add(self, name: str, text: str) -> None:
         self.parts[name] = zlib.crc32(text.encode(errors="backslashreplace"))
 
+    @contextmanager
+    def _vouched_for(self, applies: bool = True) -> Iterator[None]:
+        """Lets the parts that are read meanwhile count for the digests, but not as nondeterministic."""
+        before = self._is_vouched_for
+        self._is_vouched_for |= applies
+        yield
+        self._is_vouched_for = before
+
     def _note_local(self, node: ast.AST, names: _Names) -> None:
         if not (self.local_use or self._is_vouched_for):
             place = f"{names.get('__file__', 'its source')}, line {getattr(node, 'lineno', 0)}"
@@ -117,6 +125,8 @@ class Source:
         for at, default in enumerate(defaults, len(arguments) - len(defaults)):
             if default is not None:
                 self._add(f"the default of argument {at} of {name or 'it'}", text_of(default))
+                with self._vouched_for():  # a caller sends its own value, so only older calls get this one
+                    self._search(default, names)
         hints = {each.arg: self._hint_in(each.annotation, names) for each in arguments}
         for argument in arguments:
             self._read_records_in(argument.annotation, names)
@@ -203,11 +213,9 @@ class Source:
         """Reads the function of a method, a property or another command, if it is the user's."""
         function = inspect.unwrap(getattr(value, "fget", None) or getattr(value, "__func__", value))
         if isinstance(function, FunctionType) and self._sources.is_users(function):
-            before = self._is_vouched_for
-            self._is_vouched_for |= getattr(value, "is_vouched_for", False)
             name = function.__name__ if is_of_state else function.__qualname__  # the state's class may be renamed
-            self._read_function(function, name, is_of_state=is_of_state)
-            self._is_vouched_for = before
+            with self._vouched_for(getattr(value, "is_vouched_for", False)):
+                self._read_function(function, name, is_of_state=is_of_state)
 
     # ------------------------------------------------------------------ records
 
@@ -235,12 +243,10 @@ class Source:
                 if call is not None:
                     self._search(field.value, names)
         if call is not None and bases and not issubclass(kind, BaseException):
-            with_arguments = bool(call.args or call.keywords)
-            before = self._is_vouched_for
-            self._is_vouched_for |= with_arguments  # as in `self.id = id or uuid4()`, a fallback may never be reached
-            for name in ("__init__", "__post_init__"):
-                self._follow(inspect.getattr_static(kind, name, None), is_of_state=False)
-            self._is_vouched_for = before
+            # With arguments, a fallback such as `self.id = id or uuid4()` may never be reached.
+            with self._vouched_for(bool(call.args or call.keywords)):
+                for name in ("__init__", "__post_init__"):
+                    self._follow(inspect.getattr_static(kind, name, None), is_of_state=False)
 
 
 def _gives(call: ast.Call, at: int, name: str, default: ast.expr) -> bool:
