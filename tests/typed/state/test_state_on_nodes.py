@@ -138,12 +138,12 @@ class Untidy(State):
 
     @raftfast.command
     def keep(self, name: str) -> int:
-        self.names.append(name or None)  # type: ignore[arg-type]
+        self.names.append(name or ...)  # type: ignore[arg-type]
         return len(self.names)
 
     @raftfast.command
     def tidy(self) -> int:
-        self.names = [name for name in self.names if name is not None]
+        self.names = [name for name in self.names if name is not ...]
         return len(self.names)
 
 
@@ -161,9 +161,9 @@ async def test_node_goes_on_if_no_snapshot_can_hold_its_state(tmp_path: Path, ca
         assert not compaction.start()
     async with Node(tmp_path / "n", bus_port=0, state=Untidy(), config=config) as node:
         await node.barrier()
-        assert node.state.names == ["a", None, "b"]
+        assert node.state.names == ["a", ..., "b"]
         assert await node.state.tidy() == 2
-    assert "can't be written: Untidy.names[1] must be str, not NoneType" in caplog.text
+    assert "can't be written: Untidy.names holds a value of the class ellipsis, which is not supported" in caplog.text
     async with Node(tmp_path / "n", bus_port=0, state=Untidy(), config=config) as node:
         await node.barrier()
         assert node.state.names == ["a", "b"]

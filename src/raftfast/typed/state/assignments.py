@@ -3,15 +3,17 @@
 It holds the object itself, as in Python. But it gets a copy if the value
 
 - is another field, unless that field gets a new value in the same command, as in a swap;
-- holds a constant of the program, which a command must not change;
 - holds a `defaultdict`, to which a local read would add a key on one member;
 - is immutable, so that `self.status = "paid"` gives the member of an enum.
+
+A constant of the program, which a command must not change, is replaced by a copy wherever the value has it.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from raftfast.typed.values import walk
@@ -29,7 +31,7 @@ class Assignments:
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
-        self.can_assign = walk.Walk().can_assign
+        self.can_assign = partial(walk.Walk().can_assign, plan.constants.by_id)
         """Is quick, and tells of most values that they need no call of `assigned`."""
         self.originals: dict[str, Any] = {}
         """For each field to which the command number `_index` has assigned another field, the value of that one."""
@@ -54,13 +56,12 @@ class Assignments:
     def _checked(self, form: Form, value: Any) -> Any:
         form.codec.encode(value, MAX_STORED_DEPTH)
         found = walk.Walk()
-        is_mutable = found.visit(outline_of(form.shape), (), value)
-        constants = self._plan.constants.by_id
-        in_keys = (each for _, _, keys in found.keyed for each in self._plan.classes.reachable(list(keys)))
-        has_constant = not constants.keys().isdisjoint((*found.first, *map(id, in_keys)))
-        has_defaultdict = any(isinstance(each, defaultdict) for _, _, each in found.odd)
-        is_kept = (is_mutable or found.attributes) and not (has_constant or has_defaultdict)
-        return value if is_kept else form.codec.copy(value, MAX_STORED_DEPTH)
+        outline = outline_of(form.shape)
+        is_mutable = found.visit(outline, (), value)
+        if not (is_mutable or found.attributes) or any(isinstance(each, defaultdict) for _, _, each in found.odd):
+            return form.codec.copy(value, MAX_STORED_DEPTH)
+        constants = self._plan.constants
+        return value if constants.by_id.keys().isdisjoint(found.first) else constants.replace_in(outline, value)
 
     def _end_move(self, name: str, fields: dict[str, Any]) -> None:
         """After `self.old = self.now; self.now = []`, `old` has the original, whose parts an index may share."""

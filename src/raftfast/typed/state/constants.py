@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import starmap
 from types import FunctionType, ModuleType
 from typing import Any
 
+from raftfast.typed.values import walk
 from raftfast.typed.values.classes import Classes
+from raftfast.typed.values.describing import SCALARS
+from raftfast.typed.values.hints import MAX_STORED_DEPTH
+from raftfast.typed.values.outlines import part_of
+from raftfast.typed.values.pieces import codec_of
+from raftfast.typed.values.walk_kinds import Kind
 
 __all__ = ["Constants"]
 
-_CONTAINERS = (dict, list, set, deque, tuple)
 _LIBRARIES = ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
 
 
@@ -24,35 +30,72 @@ class Constants:
     """
 
     def __init__(self, kinds: Iterable[type], classes: Classes) -> None:
-        self._kinds = [base for kind in kinds for base in kind.__mro__ if not _is_library(base.__module__)]
+        bases = ((kind, base) for kind in kinds for base in kind.__mro__)
+        self._kinds = list({base: None for kind, base in bases if base is kind or not _is_library(base.__module__)})
         self._classes = classes
-        self._is_complete = False
+        self._sizes: dict[int, int] | None = {}
+        """The number of parts of each constant, until the last search. That skips those which still have as many."""
         self.by_id: dict[int, Any] = {}
-        self._collect(set())
+        self._collect(self._sizes, set())
 
     def complete(self, fields: dict[str, Any]) -> None:
         """Looks for the last time, unless it has done that. `fields` are those of a state without commands so far."""
-        if not self._is_complete:
-            self._is_complete = True
-            self._collect({id(each) for each in self._classes.reachable(list(fields.values()))})
+        sizes, self._sizes = self._sizes, None
+        if sizes is not None:
+            self._collect(sizes, {id(each) for each in self._classes.reachable(list(fields.values()))})
 
-    def _collect(self, seen: set[int]) -> None:
+    def _collect(self, sizes: dict[int, int], seen: set[int]) -> None:
         left = list(self._roots())
         while left:
             value = left.pop()
-            kind = type(value)
-            is_record = self._classes.is_hinted(kind)
-            if id(value) in seen or not (is_record or issubclass(kind, _CONTAINERS)):
+            parts = None if id(value) in seen else self._parts_of(value)
+            if parts is None:
                 continue
             seen.add(id(value))
-            if not issubclass(kind, tuple):
+            if sizes.get(id(value)) != len(parts):
+                left += [each for each in list(parts) if type(each) not in SCALARS]
+            if not issubclass(type(value), tuple):
                 self.by_id[id(value)] = value
-            if is_record:
-                record = self._classes.record_of(kind)
-                left += () if record is None or hasattr(kind, "__mapper__") else record.adapter.values(value).values()
-            else:
-                base: Any = next(each for each in _CONTAINERS if issubclass(kind, each))
-                left += list(dict.values(value) if base is dict else base.__iter__(value))
+                sizes[id(value)] = len(parts)
+
+    def _parts_of(self, value: Any) -> Collection[Any] | None:
+        """Returns None unless the value is a container or a record. It runs no code of a subclass."""
+        kind = type(value)
+        if self._classes.is_hinted(kind) and (record := self._classes.record_of(kind)) is not None:
+            return () if hasattr(kind, "__mapper__") else record.adapter.values(value).values()
+        if issubclass(kind, dict):
+            return dict.values(value)
+        base: Any = next((each for each in (list, set, deque, tuple) if issubclass(kind, each)), None)
+        return base and (value if kind is base else list(base.__iter__(value)))
+
+    def replace_in(self, outline: walk.Outline, value: Any) -> Any:
+        """Puts a copy in place of each mutable constant in a valid value, and returns the value or its copy.
+
+        The rest stays the same object. A member that has restored it has no constant there, and must do the same.
+        """
+        while outline.kind <= Kind.UNION:
+            if value is None:
+                return None
+            is_union = outline.kind == Kind.UNION
+            outline = outline.by_class.get(type(value)) or outline.choose(value) if is_union else outline.item
+        if id(value) in self.by_id:
+            return codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
+        if outline.kind <= Kind.CLOSED or outline.kind == Kind.SET:
+            return value
+        is_record = outline.kind == Kind.RECORD
+        parts = outline.shape.adapter.values(value) if is_record else value
+        new = {}
+        for step, part in list(parts.items() if isinstance(parts, Mapping) else enumerate(parts)):
+            inner = part_of(outline, value, step)
+            if inner is not None and (replaced := self.replace_in(inner, part)) is not part:
+                new[step] = replaced
+        if new and is_record:
+            return outline.shape.adapter.fill(value, parts | new)
+        if new and isinstance(value, tuple):
+            return tuple.__new__(type(value), starmap(new.get, enumerate(value)))
+        for step, replaced in new.items():
+            value[step] = replaced
+        return value
 
     def _roots(self) -> Iterator[Any]:
         """Yields the values of the modules and of their classes, and the defaults of their functions."""

@@ -6,10 +6,11 @@ A string, number, bool or None describes itself. docs/internals/nodesconf.md lis
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from enum import Enum, Flag
+from functools import lru_cache
 from types import FunctionType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from . import walk
 from .classes import Classes, can_make, name_of
@@ -64,7 +65,12 @@ class Factory(NamedTuple):
 
 def base_of(value: Any) -> Any:
     """Returns the class in `BASES` of a value, or None."""
-    return next((each for each in BASES.values() if issubclass(type(value), each)), None)
+    return _base_of(cast(Hashable, type(value)))
+
+
+@lru_cache(maxsize=1024)
+def _base_of(kind: type) -> Any:
+    return next((each for each in BASES.values() if issubclass(kind, each)), None)
 
 
 class Describer:
@@ -171,7 +177,7 @@ class Describer:
     def _built_in(self, description: dict[str, Any], value: Any, outline: walk.Outline | None, depth: int) -> None:
         base = dict if isinstance(value, DictLike) else base_of(value)
         if base is None:
-            raise Undescribable(f"holds a {shown(type(value).__name__)}, which is no supported type")
+            raise Undescribable(f"holds a value of the class {shown(type(value).__name__)}, which is not supported")
         if base in (dict, list, set, deque):
             self._seen[id(value)] = value, description
         if base is dict:

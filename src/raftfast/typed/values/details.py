@@ -7,17 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import Enum
+from itertools import chain, groupby
+from operator import itemgetter
 from typing import Any, TypeAlias
 
-from . import codec, walk
-from .builtin_types import SHAPES
+from . import walk
 from .classes import Classes
 from .derived import Constant, Derived
 from .describing import NO_DATA, SCALARS, Describer, Undescribable, attributes_of_subclass, base_of
 from .hints import MAX_STORED_DEPTH
 from .outlines import part_of
-from .pieces import PIECE_BYTES, Part, PieceReader, PieceWriter, codec_of
-from .shapes import ABSENT, DictShape
+from .pieces import PIECE_BYTES, codec_of
+from .shapes import ABSENT, CollectionShape
 from .walk_kinds import Kind, Path
 
 __all__ = ["Detail", "Details"]
@@ -25,6 +26,9 @@ __all__ = ["Detail", "Details"]
 Detail: TypeAlias = tuple[Any, ...]
 
 _DEPTH = MAX_STORED_DEPTH + 1
+
+_VALUE = itemgetter(2)
+"""Takes the value out of a finding of a walk."""
 
 
 class Details:
@@ -39,17 +43,26 @@ class Details:
         self._constants = constants
         self._derived = Derived(classes, constants)
         self._describer = Describer(classes, found.first)
-        self._members: dict[int, Any] = {}
         self._details: list[Detail] = []
         self._of_subclasses: list[tuple[Path, str, Any]] = []
-        self._described: list[Any] = []
-        """The description of each attribute that the walk has found."""
-        self._deriving: list[tuple[DictShape, list[Part]]] = []
-        """The texts of the records with code of their own, by their numbers in `Walk.deriving`."""
+        self._described: dict[int, Any] = {}
+        """By its number in the walk, the description of each attribute that does not describe itself."""
+        self._deriving: list[tuple[Any, Iterable[bytes]]] = []
+        """The records of `Walk.deriving` in groups: the codec of such a list, and the text of its items."""
+        self._members: list[tuple[Path, walk.Outline, Any]] = []
+        """The odd values that are members of enums. They can't change, so they wait for the second stage."""
         path: Path = ("",)
         try:
-            for path, outline, value in found.odd:
-                self._add_odd(path, outline, value)
+            are_members = {issubclass(kind, Enum) for kind in set(map(type, map(_VALUE, found.odd)))}
+            if are_members == {True}:
+                self._members = found.odd
+            else:
+                for odd in found.odd:
+                    path = odd[0]
+                    if isinstance(odd[2], Enum):
+                        self._members.append(odd)
+                    else:
+                        self._add_odd(*odd)
             for path, outline, container in found.keyed:
                 self._add_keys(path, outline, container)
         except Undescribable as error:
@@ -60,14 +73,16 @@ class Details:
             if subclass := self._describer.subclass(value) if type(value) is not outline.cls else None:
                 self._details.append(("class", path, subclass))
                 self._of_subclasses += ((path, *each) for each in attributes_of_subclass(value).items())
-        elif id(value) in self._members and outline.kind == Kind.SINGLE:
-            self._details.append(("value", path, self._members[id(value)]))
-        elif type(value) not in outline.shape.kinds and (isinstance(value, Enum) or base_of(value) is not None):
-            description = Describer(self._derived.classes, {}).described(value)
-            if outline.kind != Kind.UNION:  # only a type of its own can have written it there
-                self._details.append(("value", path, description))
-            if isinstance(value, Enum):
-                self._members[id(value)] = description
+        elif _is_converted(outline, value) and base_of(value) is not None:
+            self._details.append(("value", path, Describer(self._derived.classes, {}).described(value)))
+
+    def _of_members(self) -> Iterator[Detail]:
+        descriptions: dict[int, Any] = {}
+        for path, outline, member in self._members:
+            if _is_converted(outline, member):
+                if id(member) not in descriptions:
+                    descriptions[id(member)] = Describer(self._derived.classes, {}).described(member)
+                yield "value", path, descriptions[id(member)]
 
     def _add_keys(self, path: Path, outline: walk.Outline, container: Any) -> None:
         hint = part_of(outline, container, None, is_key=outline.kind == Kind.DICT)
@@ -97,18 +112,17 @@ class Details:
             if (description := self._describer.attribute(value)) is not NO_DATA:
                 self._details.append(("attribute", path, name, description))
         attributes = self._found.attributes
-        self._described = [each[2] for each in attributes]
-        others = [at for at, value in enumerate(self._described) if type(value) not in SCALARS]
-        for at in sorted(others, key=lambda at: attributes[at][1][0] == "_"):  # in the order in which they are read
-            self._described[at] = self._derived.described(self._describer, self._described[at])
-        groups: dict[walk.Outline, dict[int, Any]] = {}
-        for number, each in enumerate(self._found.deriving):
-            if each[1] not in groups:
-                groups[each[1]] = {}
-            groups[each[1]][number] = each[2]
-        for outline, records in groups.items():
-            shape = _numbered(outline)
-            self._deriving.append((shape, list(PieceWriter(codec, PIECE_BYTES).parts(shape, records, _DEPTH))))
+        if not SCALARS.issuperset(map(type, map(_VALUE, attributes))):
+            others = [at for at, each in enumerate(attributes) if type(each[2]) not in SCALARS]
+            for at in sorted(others, key=lambda at: attributes[at][1][0] == "_"):  # the order in which they are read
+                self._described[at] = self._derived.described(self._describer, attributes[at][2])
+        for outline, run in groupby(self._found.deriving, itemgetter(1)):
+            codec = _list_codec(outline)
+            records = map(_VALUE, run)
+            while any((drafted := codec.draft(None, records, _DEPTH, PIECE_BYTES))[1:]):
+                draft, count, left = drafted
+                self._deriving += [(codec, draft)] * bool(count)
+                self._deriving += [(codec, [codec.encode([each], _DEPTH)[1:-1]]) for each in left]
 
     def finish(self) -> tuple[list[Detail], Iterable[Detail]]:
         """Returns the details that all members agree on, and then those that digests must leave out.
@@ -116,7 +130,7 @@ class Details:
         One member may share a constant of the program where another has a restored copy. And a local read may fill a
         private attribute.
         """
-        compared = list(self._details)
+        compared = [*self._of_members(), *self._details]
         private: list[Detail] = []
         for detail in self._attributes():
             (private if detail[2][0] == "_" else compared).append(detail)
@@ -125,28 +139,30 @@ class Details:
     def _attributes(self) -> Iterator[Detail]:
         """Yields the attributes that reading would not give back. That runs the code of their classes."""
         attributes = self._found.attributes
-        described = self._described
-        lacking = {}
-        for shape, parts in self._deriving:
-            reader = PieceReader(codec, PIECE_BYTES, PieceWriter(codec, PIECE_BYTES).joined(parts))
-            for group in reader.groups(shape, _DEPTH, codec_of(shape).decode):
-                for number, copy in dict(group).items():
-                    path, outline, _, start, stop = self._found.deriving[number]
-                    own = {attributes[at][:2]: described[at] for at in range(start, stop)}
-                    # Numbers never match: a description that has one must stay, because a later one refers to it.
-                    changed = self._derived.changed(own, outline, path, copy, step=-1)
-                    for at in range(start, stop):
-                        if attributes[at][:2] not in changed and not _has_number(described[at]):
-                            described[at] = NO_DATA
-                    if missing := [key for key, each in changed.items() if each is ABSENT]:
-                        lacking[number] = missing
+        described = [self._described.get(at, each[2]) for at, each in enumerate(attributes)]
+        lacking: list[tuple[Path, str]] = []
+        groups = (codec.decode(b"[%b]" % b"".join(texts), _DEPTH) for codec, texts in self._deriving)
+        for (path, outline, _, start, stop), copy in zip(
+            self._found.deriving, chain.from_iterable(groups), strict=True
+        ):
+            own = {attributes[at][:2]: described[at] for at in range(start, stop)}
+            # Numbers never match: a description that has one must stay, because a later one refers to it.
+            changed = self._derived.changed(own, outline, path, copy, step=-1)
+            for at in range(start, stop):
+                if attributes[at][:2] not in changed and not _has_number(described[at]):
+                    described[at] = NO_DATA
+            lacking += [key for key, each in changed.items() if each is ABSENT]
         for (path, name, _, _), description in zip(attributes, described, strict=True):
             if type(description) is Constant:
                 description = Describer(self._derived.classes, {}).attribute(self._constants[description.identity])
             if description is not NO_DATA:
                 yield "attribute", path, name, description
-        for number in sorted(lacking):
-            yield from (("no attribute", *key) for key in lacking[number])
+        yield from (("no attribute", *key) for key in lacking)
+
+
+def _is_converted(outline: walk.Outline, value: Any) -> bool:
+    """Returns whether an odd value that was written is a single one, and is read as another class."""
+    return outline.kind in (Kind.SINGLE, Kind.CHOICE) and type(value) not in outline.shape.kinds
 
 
 def _has_number(description: Any) -> bool:
@@ -155,9 +171,9 @@ def _has_number(description: Any) -> bool:
     return type(description) is list and any(map(_has_number, description))
 
 
-def _numbered(outline: walk.Outline) -> DictShape:
-    """Returns the shape of a dict that has such records by number."""
-    shapes = outline.shape.codecs
-    if _numbered not in shapes:
-        shapes[_numbered] = DictShape(SHAPES[int], outline.shape, is_object=False)
-    return shapes[_numbered]  # type: ignore[no-any-return]
+def _list_codec(outline: walk.Outline) -> Any:
+    """Returns the codec for a list of such records."""
+    codecs = outline.shape.codecs
+    if _list_codec not in codecs:
+        codecs[_list_codec] = codec_of(CollectionShape(list, outline.shape))
+    return codecs[_list_codec]

@@ -1,11 +1,10 @@
-# cython: language_level=3, binding=True, auto_pickle=False, annotation_typing=False
+# cython: language_level=3, binding=True, auto_pickle=False, wraparound=False, annotation_typing=False
 """`Walk`, which finds what the text of a value would lose. Its pure twin `walk_py` explains each name."""
 
 # Reading an attribute may run any code, and `give_way` lets other threads run. So each loop holds its item, and the
 # step to it. That one reference and the container's are all that a value has if it is in one place: see `look_at`.
 
 cimport cython
-from cpython.dict cimport PyDict_Next
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.object cimport Py_TYPE, PyObject, PyTypeObject
 from cpython.ref cimport Py_INCREF
@@ -15,9 +14,6 @@ from . import shapes as _shapes
 from . import walk_kinds as _kinds
 
 __all__ = ["Outline", "Walk"]
-
-cdef extern from "Python.h":
-    Py_ssize_t Py_REFCNT(PyObject* value)
 
 cdef enum:
     OPTIONAL, UNION, SINGLE, TIME, CHOICE, CLOSED, ITEMS, FIXED, SET, DICT, KEYED, RECORD  # as in `Kind`
@@ -60,6 +56,13 @@ cdef class Outline:
 
 cdef inline object id_of(object value):
     return <size_t><void*>value
+
+
+cdef inline tuple untracked(tuple finding):
+    """Many findings would start a full garbage collection in the pause. No value refers to one, so it is in no cycle."""
+    if finding:
+        PyObject_GC_UnTrack(<void*>finding)
+    return finding
 
 
 @cython.final
@@ -131,7 +134,7 @@ cdef class Walk:
         finally:
             self.forget()
 
-    def can_assign(self, Outline outline not None, value, dict fields not None, dict constants not None):
+    def can_assign(self, dict constants not None, Outline outline not None, value, dict fields not None):
         """Returns True if a value is surely valid, is none of the fields, and holds nothing odd and no constant.
 
         Remembers nothing.
@@ -165,16 +168,16 @@ cdef class Walk:
             elif self.numbers[at - count] >= 0:
                 step = self.numbers[at - count]
             else:
-                step = (~self.numbers[at - count],)
+                step = untracked((~self.numbers[at - count],))
             Py_INCREF(step)
             PyTuple_SET_ITEM(path, at, step)
-        return path
+        return untracked(path)
 
     cdef inline bint look_at(self, Outline outline, value, PyObject* step, Py_ssize_t number) except -1:
         """Takes a part. The caller must hold it in exactly one variable, or sharing would go unnoticed."""
         cdef bint found
-        if outline.kind == SINGLE and type(value) is outline.cls and type(value) is not int:
-            return False
+        if outline.kind == SINGLE and type(value) is outline.cls:
+            return not self.is_exact(outline, value)
         self.steps[self.depth] = step
         self.numbers[self.depth] = number
         self.depth += 1
@@ -201,7 +204,7 @@ cdef class Walk:
         count = len(self.first)
         first = self.first.setdefault(key, path)
         if len(self.first) == count:
-            self.shared.append((path, first))
+            self.shared.append(untracked((path, first)))
             return True
         found = self.look_into(outline, value)
         if not found:
@@ -220,7 +223,7 @@ cdef class Walk:
         return type(value) in outline.accepted
 
     cdef bint note_odd(self, Outline outline, value) except -1:
-        self.odd.append((self.path(), outline, value))
+        self.odd.append(untracked((self.path(), outline, value)))
         return False
 
     cdef bint look_into(self, Outline outline, value) except -1:
@@ -364,19 +367,24 @@ cdef class Walk:
         if outline.derives and not self.in_deriving and len(self.attributes) > start:
             last = <tuple>self.attributes[len(self.attributes) - 1]
             path = last[0] if len(<tuple>last[0]) == len(self.start) + self.depth else self.path()
-            self.deriving.append((path, outline, record, start, len(self.attributes)))
+            self.deriving.append(untracked((path, outline, record, start, len(self.attributes))))
         return found
 
     cdef inline int note_attributes(self, Outline outline, record) except -1:
-        cdef Py_ssize_t start = len(self.attributes)
+        cdef Py_ssize_t at, start = len(self.attributes)
         if outline.attributes is not None:
             for name, value in (<dict?>outline.attributes(record)).items():
-                self.attributes.append((self.path(), name, value, record))
-        elif outline.usual is not None and has_attributes(record, outline.usual, outline.count):
-            path = self.path()
+                self.attributes.append(untracked((self.path(), name, value, record)))
+        elif outline.usual is not None and not has_only_fields(record, outline.count):
+            path = None
+            at = 0
             for name, value in (<dict?>record.__dict__).items():
-                if name not in outline.usual and type(name) is str and not (<str>name).startswith("_"):
-                    self.attributes.append((path, name, value, record))
+                if at < len(outline.reads) and name is outline.reads[at]:
+                    at += 1
+                elif is_public(name, outline.usual):
+                    if path is None:
+                        path = self.path()
+                    self.attributes.append(untracked((path, name, value, record)))
             if len(self.attributes) > start + 1:
                 self.attributes[start:] = sorted(self.attributes[start:])
         return 0

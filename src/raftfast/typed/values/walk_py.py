@@ -100,7 +100,7 @@ class Walk:
         finally:
             self._forget()
 
-    def can_assign(self, outline: Outline, value: Any, fields: dict[str, Any], constants: dict[int, Any]) -> bool:
+    def can_assign(self, constants: dict[int, Any], outline: Outline, value: Any, fields: dict[str, Any]) -> bool:
         """Returns True if a value is surely valid, is none of the fields, and holds nothing odd and no constant.
 
         Remembers nothing.

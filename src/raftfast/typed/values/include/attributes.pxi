@@ -3,6 +3,15 @@
 # Asking for `__dict__` would create it, and slow down each later access to the record. The call by which the garbage
 # collector finds the references of an object gives its class, and either that dict or the values of its attributes.
 
+from cpython.dict cimport PyDict_Next
+from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE
+
+cdef extern from "Python.h":
+    Py_ssize_t PyUnicode_GET_LENGTH(object text)
+    Py_UCS4 PyUnicode_READ_CHAR(object text, Py_ssize_t at)
+    Py_ssize_t Py_REFCNT(PyObject* value)
+    void PyObject_GC_UnTrack(void* value)
+
 
 cdef struct References:
     Py_ssize_t count
@@ -15,14 +24,16 @@ cdef int count_reference(PyObject* value, void* argument) except -1:
     return 0
 
 
-cdef inline bint has_attributes(object record, frozenset usual, Py_ssize_t count) except -1:
-    """`usual` and `count` come from `names_of_class`. Names that begin with `_` don't count."""
+cdef inline bint is_public(object name, frozenset usual) except -1:
+    if type(name) is not str or (PyUnicode_GET_LENGTH(name) and PyUnicode_READ_CHAR(name, 0) == "_"):
+        return False
+    return name not in usual
+
+
+cdef inline bint has_only_fields(object record, Py_ssize_t count) except -1:
+    """Returns False if it can't tell. `count` comes from `names_of_class`."""
     cdef References references = References(0, False)
-    if count >= 0:
-        Py_TYPE(record).tp_traverse(<PyObject*>record, count_reference, &references)
-        if references.count == count + 1 and not (count == 1 and references.has_dict):
-            return False
-    for name in <dict?>record.__dict__:
-        if name not in usual and type(name) is str and not (<str>name).startswith("_"):
-            return True
-    return False
+    if count < 0:
+        return False
+    Py_TYPE(record).tp_traverse(<PyObject*>record, count_reference, &references)
+    return references.count == count + 1 and not (count == 1 and references.has_dict)
