@@ -183,7 +183,7 @@ def check_update(seed: int) -> Iterator[str]:
     pages.open()
     large.update({key_kind(number): value.make(chance, 1) for number in range(10)})
     pages.close()
-    if pages.unwritable or pages.marks.tree is None:
+    if pages.kept_pages or pages.marks.tree is None:
         return
 
     expected = []

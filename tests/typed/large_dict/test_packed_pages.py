@@ -28,7 +28,7 @@ SIZES = (0, 5, 100, 600)
 
 
 def new_rows(hint: Any = int) -> Any:
-    rows = load_twin("c", "rows").Rows(LargeForm(LargeDict[hint, str])._row_format)
+    rows = load_twin("c", "rows").Rows(LargeForm(LargeDict[hint, str]).row_format)
     rows.is_detached = True
     return rows
 

@@ -39,7 +39,7 @@ def items_of(keys: Any) -> Any:
 
 
 def rows_of(keys: Any, impl: str = "c") -> Any:
-    rows = load_twin(impl, "rows").Rows(LargeForm(LargeDict[float, int])._row_format)
+    rows = load_twin(impl, "rows").Rows(LargeForm(LargeDict[float, int]).row_format)
     rows.is_detached = True
     for key in keys:
         rows.put(key, 0)

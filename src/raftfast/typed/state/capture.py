@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
+from raftfast.typed.large_dict.editor import Editor
 from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.values import codec, walk
 from raftfast.typed.values.classes import Classes
@@ -78,16 +80,15 @@ class Capture:
             return None
 
     def _rows(self, name: str, form: LargeForm, value: Any) -> Iterable[Part]:
-        kept = self._kept[name] = []
-        wrong = self._wrong_items[name] = []
-        for position, key, item in value._pages.kept_items():
-            try:
-                form.codec.encode({key: item}, MAX_STORED_DEPTH)
-            except Refused:
-                wrong.append((position, key, item))
-            else:
-                kept.append((key if type(key) in (str, int) else (position - len(wrong),), item))
-        return form.parts_without(value, {key for _, key, _ in wrong})
+        texts, wrong = form.kept_texts(value)
+        self._wrong_items[name] = list(wrong)
+        positions = [position for position, _, _ in wrong]
+        self._kept[name] = [
+            (key if type(key) in (str, int) else (position - bisect_left(positions, position),), item)
+            for position, key, item in value._pages.kept_items()
+            if key in texts
+        ]
+        return [form.draft(value, texts)]
 
     def details(self, constants: dict[int, Any], *, only_wrong: bool = False) -> Details:
         """Returns what the texts don't say. Raises Undescribable.
@@ -161,7 +162,8 @@ def apply_details(forms: dict[str, Form], values: dict[str, Any], details: list[
         return
     large = {name: form for name, form in forms.items() if isinstance(form, LargeForm)}
     for name, form in large.items():
-        values.setdefault(name, form.of(()))._pages.is_detached = True
+        if not isinstance(values.get(name), Editor):
+            values[name] = Editor(values[name] if name in values else form.of(()))
     reader = DetailReader(classes, values, {name: outline_of(form.shape) for name, form in forms.items()})
     reader.apply(details)
     for name, items in reader.items.items():
@@ -173,13 +175,7 @@ def apply_details(forms: dict[str, Form], values: dict[str, Any], details: list[
         if name not in large:
             _insert(values[name], items)
     for name, form in large.items():
-        pages = values[name]._pages
-        live = pages.live.copy()
-        pages.live.clear()
-        if name in reader.items:
-            pages = values[name]._pages = form.with_items(pages, reader.items[name])
-        pages.keep(live)
-        pages.is_detached = False
+        values[name] = form.finish(values[name], reader.items.get(name, []))
 
 
 def _insert(container: Any, wrong: list[list[Any]]) -> None:

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from raftfast.typed.large_dict.form import LargeForm
+from raftfast.typed.large_dict.mapping import LargeDict
 from raftfast.typed.values import codec
 from raftfast.typed.values.classes import Classes
 from raftfast.typed.values.details import Details
@@ -47,11 +49,14 @@ class Conversion:
         self._forms = forms
         self._classes_for, self._constants = context
         self._splits = splits
+        self._large_to_split = [each for each in values.values() if splits and type(each) is LargeDict]
         self._lock = threading.Lock()
 
     def finish(self) -> None:
         """Converts the fields in short steps, or waits while another thread does. Idempotent."""
         with self._lock:
+            while self._large_to_split:  # a row that had a wrong type may have stayed an object
+                self._large_to_split.pop()._pages.write_kept()
             if self._changed and self._level >= since.KEPT_OBJECTS:
                 self._convert_with_details()
             for name, (old, new) in list(self._changed.items()):
@@ -77,7 +82,7 @@ class Conversion:
             names = _fields_in(stored) & old.keys()
             if names.isdisjoint(self._changed):
                 return
-            new = {name: self._read(name, text) for name in names if (text := texts.pop(name)) is not None}
+            new = {name: self._read(name, old[name], text) for name in names if (text := texts.pop(name)) is not None}
             forms = {name: self._forms[name] for name in names}
             apply_details(forms, new, stored, self._classes_for(self._forms.values()))
         except (TypeError, ValueError) as error:  # a value of no supported type stays until a command replaces it
@@ -89,8 +94,10 @@ class Conversion:
             self._changed.pop(name, None)
             old[name].free(held[name])
 
-    def _read(self, name: str, parts: list[Part]) -> Any:
-        return self._forms[name].decode_pieces(PieceWriter(codec, PIECE_BYTES).joined(parts))
+    def _read(self, name: str, old: Form, parts: list[Part]) -> Any:
+        form = self._forms[name]
+        editor = form.editor_for_conversion(self._values[name], old) if isinstance(form, LargeForm) else None
+        return form.decode_pieces(PieceWriter(codec, PIECE_BYTES).joined(parts)) if editor is None else editor
 
 
 def _stored(details: Details) -> list[Any]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any, NamedTuple, TypeAlias
 
 from . import walk
@@ -86,10 +85,11 @@ class _Before(NamedTuple):
 
     value: Any
     found: walk.Walk
-    text: bytes
-    by_path: Attributes
     by_identity: Attributes
     """Here, the description of a reference stays the same if the command moves the parts of the value."""
+    by_path: Attributes
+    text: bytes
+    """Empty, as `by_path` is, if the value was just decoded. Its attributes were then derived from its fields."""
 
 
 class LiveRecords:
@@ -101,39 +101,54 @@ class LiveRecords:
 
     def __init__(self, derived: Derived) -> None:
         self._derived = derived
-        self._before: dict[int, _Before] = {}
+        self.seen: dict[int, _Before] = {}
+        """By `id`, the values that had attributes. Clear it after each command."""
 
-    def remember(self, outline: walk.Outline, value: Any) -> None:
+    def remember(self, outline: walk.Outline, value: Any, is_decoded: bool) -> None:
         """Call it before the command can change the value."""
         found = walk.Walk()
         found.visit(outline, (), value)
-        if found.attributes and id(value) not in self._before:
-            try:
-                text = codec_of(outline.shape).encode(value, MAX_STORED_DEPTH)
-            except Refused:  # then nothing counts as derived
-                return
-            by_path = self._derived.of(found, found.first)
-            self._before[id(value)] = _Before(value, found, text, by_path, self._by_identity(found, found))
+        if not found.attributes or id(value) in self.seen:
+            return
+        try:
+            text = b"" if is_decoded else codec_of(outline.shape).encode(value, MAX_STORED_DEPTH)
+        except Refused:  # then nothing counts as derived
+            return
+        by_path = self._derived.of(found, found.first) if text else {}
+        self.seen[id(value)] = _Before(value, found, self._by_identity(found, found), by_path, text)
 
     def _by_identity(self, found: walk.Walk, before: walk.Walk) -> Attributes:
+        described = {((id(record),), name): value for _, name, value, record in found.attributes}
+        if SCALARS.issuperset(map(type, described.values())):
+            return described
         by_path = self._derived.of(found, {each: (each,) for each in before.first})
         return {((id(record),), name): by_path[path, name] for path, name, _, record in found.attributes}
 
     def has_changed(self, outline: walk.Outline, value: Any) -> bool:
-        """Returns whether a valid value has an attribute that a command has set, and that its text would lose."""
-        before = self._before.get(id(value))
-        found, changed = self._derived.changed_in(outline, value)
-        keys = [((id(record),), name) for path, name, _, record in found.attributes if (path, name) in changed]
+        """Returns whether a value has an attribute that a command has set, and that its text would lose."""
+        found = walk.Walk()
+        found.visit(outline, (), value)
+        if not found.attributes:
+            return False
+        before = self.seen.get(id(value))
+        if before is not None and not before.text and not self._set_since(before, found):
+            return False  # the usual command, which needs no copy
+        try:
+            copy = codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
+        except Refused:  # it has no text
+            return False
+        changed = self._derived.changed(self._derived.of(found, found.first), outline, (), copy)
+        keys = {((id(record),), name) for path, name, _, record in found.attributes if (path, name) in changed}
         if not keys or before is None:
             return bool(keys)
-        now = self._by_identity(found, before.found)
-        if not all(_is_same(now[key], before.by_identity.get(key, ABSENT)) for key in keys):
+        if not keys.isdisjoint(self._set_since(before, found)):
             return True
+        if not before.text:
+            return False
         copy = codec_of(outline.shape).decode(before.text, MAX_STORED_DEPTH)
-        earlier = self._derived.changed(before.by_path, outline, (), copy)
-        return any(each is not ABSENT for each in earlier.values())
+        return any(each is not ABSENT for each in self._derived.changed(before.by_path, outline, (), copy).values())
 
-    def forget(self, values: Iterable[Any] | None = None) -> None:
-        """Drops its references to these values, or to all."""
-        for key in list(self._before) if values is None else map(id, values):
-            self._before.pop(key, None)
+    def _set_since(self, before: _Before, found: walk.Walk) -> list[tuple[Path, str]]:
+        """Returns the keys of `by_identity` for the attributes that are new or different."""
+        now = self._by_identity(found, before.found)
+        return [key for key, each in now.items() if not _is_same(each, before.by_identity.get(key, ABSENT))]

@@ -168,6 +168,8 @@ class DetailReader:
     def _key(self, items: Any, step: Any) -> Any:
         if type(step) is not list:
             return step
+        if isinstance(items, DictLike):
+            return items.key_at(step[0])  # type: ignore[attr-defined]
         if id(items) not in self._keys:
             self._keys[id(items)] = items, list(items)
         return self._keys[id(items)][1][step[0]]
