@@ -480,6 +480,12 @@ def test_forged_detail_imports_nothing_and_runs_no_code(detail: Any, is_read: bo
     assert (RAN, Status.NEW.value, "antigravity" in sys.modules) == ([], "new", False)
 
 
+@pytest.mark.parametrize("text", [b'{"a":[', b'{"a":["\xff"]}', b'{"a":[],"#":{}}', b'{"a":[],"=":[1]}'])
+def test_damaged_text_raises_snapshot_error(text: bytes) -> None:
+    with pytest.raises(SnapshotError):
+        state_with(a=list[str])().restore([text])
+
+
 # -- store_as ----------------------------------------------------------------------------------------------------------
 
 
