@@ -105,12 +105,15 @@ class KeptRows:
         found.visit_item(self._outlines[name], (name,), pages.live, key)
         if not (found.first or found.odd or found.keyed or has_changed):
             return _Verdict.TEXT
-        must_stay = has_changed or _has_special_container(found) or not pages.can_write(pages.live[key])
-        if not self._plan.constants.by_id.keys().isdisjoint(found.first):  # a command must not change a constant
-            if must_stay:
+        is_valid = pages.can_write(pages.live[key])
+        if not self._plan.constants.by_id.keys().isdisjoint(found.first):  # a later command must not change a constant
+            if is_valid:
+                pages.live[key] = self._plan.constants.replace_in(self._outlines[name], pages.live[key])
+            else:
                 pages.live[key] = deep_copy(pages.live[key], pages.row_format.opened)
-            return _Verdict.OBJECT if must_stay else _Verdict.TEXT
-        if must_stay or found.shared:
+            found = walk.Walk()
+            found.visit_item(self._outlines[name], (name,), pages.live, key)
+        if has_changed or found.shared or not is_valid or _has_special_container(found):
             return _Verdict.OBJECT
         doubtful, is_converted, has_attributes = (
             set(found.first),
