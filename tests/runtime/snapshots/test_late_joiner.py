@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 import pytest
 
+import raftfast
 from raftfast.core.orders import SnapshotOrder
+from raftfast.node.internals import run_of
 from raftfast.runtime.snapshots.compaction import Reason
+from raftfast.statemachine import LeveledMachine
 from wiring import Commands, Host, Wiring
 
 APPLY_SECONDS = 0.02
@@ -41,6 +45,15 @@ class Slow(Commands):
 class Pausing(Slow):
     def snapshot(self) -> Iterator[bytes]:
         yield from super().snapshot()
+
+
+class BuiltIn(Slow, LeveledMachine):
+    """Like the machines of raftfast, it tells whether commands would wait for a snapshot."""
+
+    is_large = False
+
+    def needs_pause(self) -> bool:
+        return self.is_large
 
 
 def leader_after(writes: int, *, machine: type[Slow] = Slow, snapshot_seconds: float = 0.0) -> Host:
@@ -97,6 +110,57 @@ def test_short_replay_causes_no_compaction() -> None:
 def test_commands_do_not_wait_long_for_a_receiver(machine: type[Slow]) -> None:
     leader = leader_after(30, machine=machine, snapshot_seconds=0.06)
     assert (replayed_by(leader, "b"), leader.machine.snapshots) == (30, 0)
+
+
+@pytest.mark.parametrize(
+    ("machine", "is_large", "replayed"), [(BuiltIn, False, 0), (BuiltIn, True, 30), (Slow, False, 30)]
+)
+def test_restarted_leader_compacts_only_if_it_knows_that_commands_go_on(
+    machine: type[Slow], *, is_large: bool, replayed: int
+) -> None:
+    leader = leader_after(0, machine=machine)
+    leader.crash()
+    leader.start()
+    vars(leader.machine).update(world=leader.wiring, is_leader=True, is_large=is_large)
+    leader.wiring.run(0.1)
+    write(leader, 30)
+    assert replayed_by(leader, "b") == replayed
+
+
+@pytest.mark.parametrize("field", ["rows", "plain"])
+async def test_only_plain_fields_make_a_long_pause(tmp_path: Path, field: str) -> None:
+    class Data(raftfast.State):
+        rows: raftfast.LargeDict[str, str]
+        plain: dict[str, str]
+
+        @raftfast.command
+        def fill(self, field: str) -> None:
+            getattr(self, field).update({str(number): "x" * 1000 for number in range(100)})
+
+    async with raftfast.Node(tmp_path, state=Data()) as node:
+        await node.state.fill(field)
+        machine = run_of(node).known().member.state_machine
+        assert (machine.needs_pause(), machine.may_pause_long()) == (True, field == "plain")
+
+
+def test_compaction_before_an_install_tells_nothing_of_the_pause() -> None:
+    world = Wiring("abc", machine=Slow, trim_keep=0, trim_keep_time=0.0, max_log_bytes=1)
+    world.form("abc")
+    leader, late = world["a"], world["c"]
+    write(leader, 1)
+    world.run(0.5)
+    late.compact()
+    world.isolate("c")
+    world.run(3.0)
+    for command in (STATE, b"+"):
+        world.done(leader.propose(command))
+    world.run(0.5)
+    world.heal()
+    world.until(lambda: late.machine.applied == leader.machine.applied)
+    vars(late.machine).update(world=world, is_leader=True, snapshot_seconds=0.06)
+    write(leader, 30)
+    world.run(0.5)
+    assert not late.driver.compaction.start_for_receiver()
 
 
 def test_member_gets_the_older_state_if_the_compaction_fails() -> None:
