@@ -20,6 +20,7 @@ from raftfast.typed import sizes
 from raftfast.typed.large_dict import readers
 from raftfast.typed.large_dict.marks import Phase
 from raftfast.typed.large_dict.row_types import RUNS_PER_REVIEW
+from raftfast.typed.values.shapes import TooLarge
 from updated_members import Members, sweep
 
 NO_LINES: list[int] = []
@@ -390,6 +391,21 @@ def test_agreement_converts_only_the_kept_rows_at_once(line: str, is_set_early: 
     assert [(order.lines, order.note) for order in islice(before, 3, 4)] == [([3], "early")]
 
 
+def test_row_from_an_earlier_level_is_split_on_all_members() -> None:
+    shop = shop_after()
+    shop._inner.forms.level, shop._inner.level = 4, lambda: 4
+    run(
+        shop,
+        "d[a] = Order(None); s.carts[1] = Cart([d[a]])",
+        "d[b] = d[a]; s.open.append(d[a])",
+        "s.open[0].lines = []",
+    )
+    assert kept_count(shop) == 3
+    shop._inner.level = lambda: 5
+    run(shop, "d[a].lines.append(1)")
+    assert (kept_count(shop), shop.orders[2,].lines) == (0, [])
+
+
 # -- the limit ---------------------------------------------------------------------------------------------------------
 
 
@@ -416,3 +432,9 @@ def test_warning_names_why_many_rows_are_objects(
         (text,) = caplog.messages
         assert text.startswith("Shop.orders holds about 50 values as objects, and the State is at 100 % of its limit")
         assert f"because most have {cause}" in text
+
+
+def test_large_kept_row_is_not_written_on_the_event_loop() -> None:
+    shop = shop_after("d[a] = d[b] = Order(list(range(10_000)))")
+    with pytest.raises(TooLarge):
+        shop._inner.plan.large["orders"].encode(shop.orders, 1000)
