@@ -40,7 +40,7 @@ class Bank(State):
 class ByChance(State):
     value: int = 0
 
-    @raftfast.command
+    @raftfast.command(deterministic=True)
     def add(self, n: int) -> int:
         self.value += random.randrange(1 << 30)
         return self.value
@@ -105,7 +105,7 @@ def test_typed_state_runs_without_further_arguments(raft_sim) -> None:
     [
         (ByChance, "no clock, no randomness"),
         (Asserts, "AssertionError"),
-        (Unhinted, "no supported type"),
+        (Unhinted, "range, which is not supported"),
     ],
 )
 def test_simulator_detects_mistakes_in_a_typed_state(kind: type[State], reason: str) -> None:
