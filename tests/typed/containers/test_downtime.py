@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -17,6 +18,7 @@ from raftfast import Config, Node
 from raftfast.cli import run as run_command
 from raftfast.cli.node_process import unused_ports
 from raftfast.runtime.clocks import ClockWatch
+from raftfast.typed.containers.tables.downtime import Downtime
 
 pytestmark = pytest.mark.medium
 
@@ -168,22 +170,88 @@ async def test_one_wrong_clock_among_three_changes_nothing(tmp_path: Path, ahead
         assert [node.dict("d", int).keys() for node in nodes] == [["long"]] * 3
 
 
-@pytest.mark.slow
-async def test_client_that_outlives_the_members_reads_no_expired_key(tmp_path: Path, ahead) -> None:
+@asynccontextmanager
+async def outliving_client(folder: Path, ahead: dict[int, float]) -> AsyncIterator[tuple[Node, Any]]:
+    """Yields a client whose member has been down for an hour, and what starts that member again.
+
+    The member then needs a while for its first mark, as over slow links, so that the client's calls come first.
+    """
+    quorum_time = ClockWatch.quorum_time
+
+    async def slow_quorum_time(self: ClockWatch, is_fresh: bool) -> tuple[float, float]:
+        await asyncio.sleep(1.0 if is_fresh else 0.0)
+        return await quorum_time(self, is_fresh)
+
     ports = unused_ports(1)
     client = Node(peers=[f"127.0.0.1:{ports[0]}"], mode="client", secret="only for this test")
-    values = client.dict("d", int)
-    async with crashing(*members(tmp_path, ports)):
-        await client.start()
-        await values.set("short", 1, ttl=60)
     try:
+        async with crashing(*members(folder, ports)):
+            await client.start()
+            await client.dict("d", int).set("short", 100, ttl=60)
         await asyncio.sleep(0.5)
         ahead[ALL] = HOUR
-        writing, reading = asyncio.create_task(values.set("new", 1, ttl=60)), asyncio.create_task(values.get("short"))
-        async with crashing(*members(tmp_path, ports)):
-            await writing
-            assert await reading is None
-            await asyncio.sleep(0.4)
-            assert await values.get("new") == 1, "a write from the downtime is not as old as the last mark"
+        with patch.object(ClockWatch, "quorum_time", slow_quorum_time):
+            yield client, crashing(*members(folder, ports))
     finally:
         await client.abort()
+
+
+async def after_barrier(node: Node) -> bool:
+    await node.barrier()
+    return "short" not in node.dict("d", int)
+
+
+async def by_get(node: Node) -> bool:
+    return await node.dict("d", int).get("short") is None
+
+
+async def by_add(node: Node) -> bool:
+    return await node.dict("d", int).add("short", ttl=60) == 1
+
+
+async def by_revision(node: Node) -> bool:
+    return await node.dict("d", int).set("short", 1, if_rev=0) > 0
+
+
+async def by_kept_ttl(node: Node) -> bool:
+    await node.dict("d", int).set("short", 1, ttl=60, keep_ttl=True)
+    await asyncio.sleep(0.4)
+    return await node.dict("d", int).get("short") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_gone", [by_get, after_barrier, by_add, by_revision, by_kept_ttl])
+async def test_client_that_outlives_the_members_meets_no_expired_key(tmp_path: Path, ahead, is_gone) -> None:
+    async with outliving_client(tmp_path, ahead) as (client, restart):
+        asking = asyncio.create_task(is_gone(client))
+        async with restart:
+            assert await asking
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_asked", [True, False])
+async def test_write_from_an_outage_is_not_as_old_as_the_last_mark(tmp_path: Path, ahead, has_asked: bool) -> None:
+    """The pause of a job asks for no mark, and a request may time out just before its write gets through."""
+    ports = unused_ports(3)
+    async with crashing(*members(tmp_path, ports)) as nodes:
+        await until(
+            lambda: all(len(node._run.engine.member.raft.voters) == 3 for node in nodes), "voters", lambda: nodes
+        )
+        at = next(at for at, node in enumerate(nodes) if not node._run.engine.member.raft.is_leader)
+        values = nodes[at].dict("d", int)
+        await values.set("short", 1, ttl=60)
+        await asyncio.gather(*(node.abort() for node in nodes if node is not nodes[at]))
+        await until(lambda: not nodes[at].ready, "the outage", lambda: nodes)
+        ahead[ALL] = HOUR
+        write = values.set("new", 1, ttl=60) if has_asked else values._tables.write("dict:d", {}, {"new": "1"}, 60.0)
+        writing = asyncio.ensure_future(write)
+        with patch.object(Downtime, "until_swept", AsyncMock()):  # or the request of a start may come first
+            other = members(tmp_path, ports)[at - 1]
+            await other.start()
+        try:
+            await writing
+            await nodes[at].wait_for(lambda: "short" not in values)
+            await asyncio.sleep(0.4)
+            assert await values.get("new") == 1
+        finally:
+            await other.abort()

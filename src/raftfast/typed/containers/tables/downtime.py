@@ -11,17 +11,17 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, cast
 
-from raftfast.errors import RaftError
+from raftfast.errors import Dropped, NotLinearizable, RaftError
 from raftfast.runtime.background import Failures, run_until
 from raftfast.runtime.facts import NodeFacts
 from raftfast.version import since
 
-from . import table_set
 from .ages import POLL_SECONDS, Ages
 from .expiry import in_commands
 from .tables import Tables
@@ -162,12 +162,25 @@ class Downtime:
             self.swept_term = facts.term
         return self.swept_term != facts.term
 
-    async def before_read(self, name: str, keys: list[str]) -> None:
-        """Does `until_swept` if one of these keys of a dict has a time to live."""
-        if self.may_have_overdue:
-            table, timers = self._tables.table(name), self._tables.table(table_set.TIMERS + name)
-            if any(key in table and (table[key].ttl or key in timers) for key in keys):
-                await self.until_swept()
+    def may_be_overdue(self, name: str, key: str) -> bool:
+        """Returns whether a key of a dict may have expired in a downtime, also in one that still lasts."""
+        facts = self._facts
+        if facts is None:
+            return False
+        raft = facts._member.raft
+        if self.swept_term == raft.current_term and raft.leader_id:  # the usual case, without a call
+            return False
+        if facts.next_level < since.DOWNTIME or (raft.leader_id and not self.may_have_overdue):
+            return False
+        item = self._tables.table(name).get(key)
+        return item is not None and bool(item.ttl or self._tables._expiry_timer(name, key))
+
+    async def before_update(self, barrier: Callable[[], Awaitable[None]]) -> None:
+        """Holds back a write that depends on such a key, until it is gone. Raises Dropped if no leader answers."""
+        try:
+            await barrier()
+        except NotLinearizable as error:
+            raise Dropped(str(error)) from None
 
     def _is_swept(self, facts: NodeFacts) -> bool:
         if facts.applied_term < facts.term:
@@ -227,8 +240,8 @@ class Downtime:
         estimate = None
         if stored is not None and is_first:
             downtime = max(0.0, earliest - stored.origin - now)
-            if is_promised:  # the writes behind a request may be of any age
-                newest = min(tables.newest_waiting, asked or tables.newest_waiting)
+            if is_promised:  # the writes of later terms, and those behind a request, may be of any age
+                newest = min(tables.newest_waiting, facts.last_revision_of(int(stored.term)), asked or sys.maxsize)
                 estimate = newest, min(ages.last_time + _GAP_SECONDS, now + downtime)
         elif stored is not None:
             has_leapt = abs(latest - now - stored.origin) > _MAX_ERROR  # the next leader would count the leap
