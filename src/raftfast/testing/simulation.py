@@ -122,6 +122,8 @@ class Simulation:
         again: str | None = None,
     ) -> None:
         """Raises ValueError if only one of `state_machine` and `command` is given, or a single node has no machine."""
+        if isinstance(state, State):
+            raise TypeError(f"each node needs a state of its own: pass the class, state={type(state).__name__}")
         if state is not None:
             check_deterministic(state())
         self._update: RollingUpdate | None = None
