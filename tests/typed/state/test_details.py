@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, timedelta, tzinfo
 from decimal import Decimal
 from enum import Flag, IntEnum, StrEnum
-from fractions import Fraction
 from ipaddress import IPv4Address
 from typing import Any, NamedTuple, TypedDict
 
@@ -208,6 +207,19 @@ def test_cycle_is_kept() -> None:
     assert nodes[2].parent is nodes[1]
 
 
+def test_state_with_many_cycles_is_counted_and_freed(caplog: pytest.LogCaptureFixture) -> None:
+    kind = state_with(nodes=list[Node], json=dict[str, Any])
+    router = Router(kind())
+    router.cluster_level = lambda: since.KEPT_OBJECTS
+    line = "s.nodes += [Node()]; s.nodes += [Node(s.nodes[0]) for _ in range(50)]; s.nodes[0].children += s.nodes[1:]"
+    router.apply(1, OWN + kind.run.encode(line + "; s.json['a'] = s.json['b'] = s.json"))
+    for _ in range(2):
+        router.restore(list(router.snapshot()))
+    assert router.own.nodes[50].parent.children[49] is router.own.nodes[50]
+    assert router.own.json["b"] is router.own.json
+    assert not caplog.records
+
+
 def test_state_without_details_has_only_its_fields() -> None:
     kind = state_with(users=list[User], tags=list[Tag], pages=list[Page])
     state = after(kind, "s.users.append(User()); s.tags += [Tag()] * 2; s.pages.append(Page())")
@@ -256,7 +268,7 @@ def test_value_of_a_supported_type_is_kept_under_any_hint(value: str) -> None:
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("s.items['a'] = Fraction(1)", "App.items holds a value of the class Fraction, which is not supported"),
+        ("s.items['a'] = 1j", "App.items holds a value of the class complex, which is not supported"),
         ("s.items['a'] = defaultdict(itertools.count().__next__)", "App.items holds a defaultdict whose factory"),
     ],
 )
@@ -515,4 +527,4 @@ def test_functions_of_store_as_run_one_at_a_time() -> None:
     assert [json.loads(texts[at])["items"] for at in range(3)] == [[name] * 10 for name in "abc"]
 
 
-USED_BY_THE_LINES = Counter, Fraction, IPv4Address, defaultdict, itertools
+USED_BY_THE_LINES = Counter, IPv4Address, defaultdict, itertools

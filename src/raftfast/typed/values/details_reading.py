@@ -153,7 +153,7 @@ class DetailReader:
     def _part(self, value: Any, step: Any) -> Any:
         if type(value) is list:
             return value[step]
-        if type(value) is not dict and (record := self._classes.record_of(type(value))) is not None:
+        if (record := self._record_at(value, step)) is not None:
             return record.adapter.values(value).get(step, ABSENT)
         if isinstance(value, DictLike):
             return value[self._key(value, step)]  # type: ignore[index]
@@ -164,6 +164,11 @@ class DetailReader:
         if (base := base_of(value)) not in (list, tuple, deque):
             raise Malformed("has a detail for a part that does not exist")
         return base.__getitem__(value, step)
+
+    def _record_at(self, value: Any, step: Any) -> RecordShape | None:
+        """Returns None unless a step leads to a field. A `NamedTuple` under the hint `tuple` has indexes instead."""
+        record = None if type(value) in (dict, list) or type(step) is not str else self._classes.record_of(type(value))
+        return None if record is None or (isinstance(value, dict) and step not in record.fields) else record
 
     def _key(self, items: Any, step: Any) -> Any:
         if type(step) is not list:
@@ -177,7 +182,7 @@ class DetailReader:
     def _put(self, value: Any, path: list[Any], new: Any) -> Any:
         """Returns the value with `new` at a path in it. That is another object only if the value is a tuple."""
         step, *rest = path
-        record = None if type(value) in (dict, list) else self._classes.record_of(type(value))
+        record = self._record_at(value, step)
         if record is not None and record.adapter.derive is not None:
             self._outdated[id(value)] = len(path), value
         if rest:

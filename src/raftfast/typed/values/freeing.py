@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from .hints import MAX_STORED_DEPTH
+from .losses import shapes_inside
 from .records import RecordShape
 from .shapes import (
     CollectionShape,
@@ -26,6 +27,9 @@ __all__ = ["clear_in_steps", "free"]
 
 _STEP = 1000
 
+_CYCLE_DEPTH = MAX_STORED_DEPTH - 8
+"""A value under `Any` or under a wrong hint may contain itself too. Few other values are this deep."""
+
 _CONTAINERS = (TupleShape, JsonShape, CollectionShape, DictShape, OptionalShape, RecordShape, UnionShape)
 
 
@@ -35,12 +39,25 @@ def clear_in_steps(values: list[Any]) -> None:
         del values[-_STEP:]
 
 
-def free(shape: Shape, values: list[Any], depth: int = MAX_STORED_DEPTH) -> None:
+def free(shape: Shape, values: list[Any], depth: int = MAX_STORED_DEPTH, seen: set[int] | None = None) -> None:
     """Empties a list of values that have a shape. Values of other types may be among them."""
+    seen = set() if seen is None else seen
+    if values and (depth < _CYCLE_DEPTH or shape in shapes_inside(shape)):
+        values[:] = _unseen(values, seen)
     parts = list(_parts(shape, values)) if values and depth else []
     clear_in_steps(values)
     for inner, held in parts:
-        free(inner, held, depth - 1)
+        free(inner, held, depth - 1, seen)
+
+
+def _unseen(values: list[Any], seen: set[int]) -> list[Any]:
+    """Returns the values whose `id` is new, and adds those. Following a cycle would multiply them at each turn."""
+    found = []
+    for value in values:
+        if id(value) not in seen:
+            seen.add(id(value))
+            found.append(value)
+    return found
 
 
 def _parts(shape: Shape, values: list[Any]) -> Iterator[tuple[Shape, list[Any]]]:
