@@ -104,6 +104,8 @@ def shop(tmp_path, monkeypatch) -> Any:
         ("self.value = hash(name) % 8", "hash"),
         ("import uuid as u\nself.value = u.uuid4()", "u.uuid4"),
         ("began = time.time()\nself.value = began", "time.time"),
+        ("self.orders[name].log(time.time())", "time.time"),
+        ("self.log.append(time.time())", "time.time"),
         ("self.value = new_id()", "uuid.uuid4"),
         ("self.value = self._stamp()", "time.time_ns"),
         ("self.orders[name] = Order(n)", "uuid.uuid4"),
@@ -128,6 +130,8 @@ def test_nondeterministic_command_is_found_with_its_line(shop, body: str, found:
     [
         "logging.debug('%s at %s', name, datetime.datetime.now())",
         "began = time.monotonic()\nself.value = n\ntook = time.monotonic() - began\nlogging.info('%f', took)",
+        "began = time.time()\nself.value = n\nif time.time() - began > 1: self.logger.warning('slow')",
+        "GAUGE.labels(name).set(time.time())",
         "self.names.sort(key=str.lower)",
         "self.value = random.Random(n).random()",
         "random.seed(n)\nself.value = random.random()",
@@ -240,9 +244,10 @@ def test_only_a_change_of_behaviour_counts(shop, changes: dict[str, Any], part: 
     assert new.changes_since(old.text) == []
 
 
-def test_constant_in_a_default_counts(shop) -> None:
-    old, new = (code_of(shop("return n", default="NIGHTS", top=f"NIGHTS = {each}")) for each in (1, 2))
-    assert [each.part for each in new.changes_since(old.text)] == ["NIGHTS"]
+def test_values_of_a_process_in_defaults_and_log_lines_are_no_change(shop) -> None:
+    body = "if WORKER > 1: logging.debug('%d', WORKER)\nreturn n"
+    old, new = (code_of(shop(body, default="WORKER", top=f"WORKER = {each}")) for each in (1, 2))
+    assert new.changes_since(old.text) == []
 
 
 def test_early_removal_of_a_before_method_is_a_change(shop) -> None:

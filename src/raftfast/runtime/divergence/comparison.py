@@ -180,6 +180,7 @@ class Comparison:
         elif message.type == _QUESTION:
             self._tell((), message)
             asker = None if isinstance(member, FeedClient) else link
+            self._round = _Round(0, (0, 0))  # an idle cluster asks for the same index again
             self._last_verdict = None
             member.applier.call_at_index(index, partial(self._take_digest, asker))
         elif message.type == _VERDICT and digest is not None:

@@ -95,7 +95,7 @@ class Source:
         self.parts[name] = zlib.crc32(text.encode(errors="backslashreplace"))
 
     @contextmanager
-    def _vouched_for(self, applies: bool = True) -> Iterator[None]:
+    def _vouched_for(self, applies: bool) -> Iterator[None]:
         """Lets the parts that are read meanwhile count for the digests, but not as nondeterministic."""
         before = self._is_vouched_for
         self._is_vouched_for |= applies
@@ -123,10 +123,8 @@ class Source:
         arguments = [*node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs]
         defaults = [*node.args.defaults, *node.args.kw_defaults]
         for at, default in enumerate(defaults, len(arguments) - len(defaults)):
-            if default is not None:
+            if default is not None:  # its text only: a caller sends the value, which may soundly be its process id
                 self._add(f"the default of argument {at} of {name or 'it'}", text_of(default))
-                with self._vouched_for():  # a caller sends its own value, so only older calls get this one
-                    self._search(default, names)
         hints = {each.arg: self._hint_in(each.annotation, names) for each in arguments}
         for argument in arguments:
             self._read_records_in(argument.annotation, names)

@@ -10,9 +10,11 @@ from typing import Any
 __all__ = ["definition_of", "drop_reports", "text_of", "unread_in"]
 
 _REPORTS = frozenset(
-    {"print", "log", "debug", "info", "warning", "error", "exception", "critical", "observe", "timing", "gauge"}
+    {"log", "debug", "info", "warning", "error", "exception", "critical", "observe", "inc", "set", "timing", "gauge"}
 )
-"""The calls of a log or a metric."""
+"""The methods of a log or a metric."""
+
+_LOGGERS = frozenset({"log", "logger", "_log", "_logger"})
 
 
 def definition_of(function_or_class: Any) -> ast.FunctionDef | ast.ClassDef | None:
@@ -46,23 +48,36 @@ def text_of(node: object) -> str:
 
 
 def drop_reports(body: ast.AST, variables: Container[str]) -> None:
-    """Removes the statements that only call a log or a metric. A method of one of the `variables` may do more."""
+    """Removes the statements that only call a log or a metric, and each `if` that has nothing else.
+
+    A method of one of the `variables` may do more, and so may a function that gets the whole state.
+    """
+
+    def is_of_variable(called: ast.expr) -> bool:
+        while isinstance(called, ast.Attribute | ast.Call | ast.Subscript):
+            if isinstance(called, ast.Attribute) and called.attr in _LOGGERS and _is_self(called.value):
+                return False
+            called = called.func if isinstance(called, ast.Call) else called.value
+        return not isinstance(called, ast.Name) or called.id in variables
 
     def is_report(node: object) -> bool:
         match node:
-            case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name) as func)) if name in _REPORTS:
-                if any(isinstance(each, ast.Name) and each.id == "self" for each in getattr(node.value, "args", ())):
-                    return False  # a function that gets the state is a helper, whatever its name is
-                called: ast.expr = func
-                while isinstance(called, ast.Attribute | ast.Call):
-                    called = called.func if isinstance(called, ast.Call) else called.value
-                return isinstance(called, ast.Name) and called.id not in variables
+            case ast.Expr(ast.Call(ast.Name("print"))):
+                return True
+            case ast.Expr(ast.Call(ast.Attribute(owner, name), arguments)) if name in _REPORTS:
+                return not (is_of_variable(owner) or any(map(_is_self, arguments)))
+            case ast.If(test, [], []):
+                return not any(isinstance(each, ast.Call) and is_of_variable(each.func) for each in ast.walk(test))
         return False
 
-    for node in ast.walk(body):
+    for node in reversed(list(ast.walk(body))):  # inner blocks first
         for name, value in ast.iter_fields(node):
             if isinstance(value, list):
                 setattr(node, name, [each for each in value if not is_report(each)])
+
+
+def _is_self(node: ast.AST) -> bool:
+    return isinstance(node, ast.Name) and node.id == "self"
 
 
 def unread_in(body: ast.AST) -> set[ast.AST]:
