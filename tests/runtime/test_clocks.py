@@ -180,3 +180,18 @@ async def test_wrong_clock_of_a_follower_ends_no_key_of_the_store(moment: str) -
             await client.set("new", 1, ex=600)
         await port.close()
         assert 500 < decode_result(await leader.propose(encode_command("TTL", "new"))) <= 600
+
+
+@pytest.mark.usefixtures("_never")
+@pytest.mark.parametrize("leap", ["all clocks", "the leader's clock"])
+async def test_follower_learns_at_once_that_the_clock_of_the_leader_is_corrected(leap: str) -> None:
+    """Or it would give keys the old time, and the leader would delete them at once."""
+    async with Cluster(2) as cluster:
+        leader = Watched(await cluster.leader())
+        follower = Watched(next(node for node in cluster.nodes if node is not leader.node))
+        leader.error, follower.error = -3600, -3600 if leap == "all clocks" else 0
+        await follower.watch.hear_leader()
+        assert follower.watch.leader_time() == pytest.approx(time.time() - 3600, abs=60)
+        leader.error = follower.error = 0
+        await follower.watch.hear_leader()
+        assert follower.watch.leader_time() == pytest.approx(time.time(), abs=60)
