@@ -62,6 +62,8 @@ class _Job:
     replies: list[Value] | None = None
     messages: list[Publish] = field(default_factory=list)
     """The messages that the scripts have published. They are sent once the changes have taken effect."""
+    calls: int = 0
+    """How many commands have run. Other clients may change the store between two of them."""
 
 
 class ScriptRunner:
@@ -173,7 +175,7 @@ class ScriptRunner:
             used = {key: index for key, index in view.used.items() if index is not None}
             if unknown or self._have_changed(used):
                 continue
-            conditions = view.conditions
+            conditions = view.conditions if view.changes or any(job.calls > 1 for job in jobs) else []
             if not view.changes or self._store.cluster_level() < since.LISTED_KEYS:
                 if any(self._store.read(line) != int(result) for *line, result in conditions):
                     continue
@@ -196,6 +198,7 @@ class ScriptRunner:
         """Runs the commands of a job on the view."""
         job.replies = None
         job.messages = []
+        job.calls = 0
         if job.done.done() or self._have_changed(job.watched):
             return
         job.replies = [await self._run_line(job, view, line) for line in job.lines]
@@ -206,6 +209,7 @@ class ScriptRunner:
 
     async def _run_line(self, job: _Job, view: View, line: list[bytes]) -> Value:
         if not needs_lua(line):
+            job.calls += 1
             return view.run(line)
         try:
             script, keys, arguments = self._parsed(line)
@@ -223,6 +227,7 @@ class ScriptRunner:
 
     def _call(self, job: _Job, view: View, line: list[bytes]) -> Value:
         """Runs a command that a script calls."""
+        job.calls += 1
         try:
             row = find(self._port.commands, line)
             row.check_arity(line)
