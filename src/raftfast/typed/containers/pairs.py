@@ -82,7 +82,7 @@ def has_union_with_text_list(shape: Shape) -> bool:
 
 def with_marked_lists(json: str) -> str:
     """Marks the lists that look like values of a union. Those must have their own mark already."""
-    return _LOOKS_NAMED.sub("\\g<0>\t", json)
+    return _LOOKS_NAMED.sub(lambda found: found[0] + "\t", json)
 
 
 def parsed_with_marks(json: str) -> Any:
