@@ -19,7 +19,6 @@ from node_cluster import CONFIG
 from raftfast import CommandFailed, Job, Lease, LeaseLost, Node, State, blocking, command
 from raftfast.cli.stored import read_stored
 from raftfast.node.internals import tables_of
-from raftfast.runtime.facts import NodeFacts
 from raftfast.typed.containers.tables.conditions import FENCES, USER_WRITES
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.router import TABLES, Router
@@ -209,7 +208,7 @@ async def test_lost_lock_does_not_fence_another_node(tmp_path: Path) -> None:
 
 async def test_writes_name_no_lease_below_level_5(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with shop(tmp_path) as node, await take(node, "lock") as lease:
-        monkeypatch.setattr(NodeFacts, "next_level", 4)
+        monkeypatch.setattr(tables_of(node), "level", lambda: 4)
         await expire(node, lease)
         assert await node.state.add(1) == 1
 

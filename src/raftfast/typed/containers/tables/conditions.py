@@ -53,13 +53,14 @@ class Fence:
     It also ends if the lease is collected, because an interrupt may skip the end of a block.
     """
 
-    __slots__ = ("_token", "condition", "facts", "lease", "row")
+    __slots__ = ("_token", "condition", "facts", "lease", "row", "tables")
 
-    def __init__(self, lease: object, facts: NodeFacts, row: Row) -> None:
+    def __init__(self, lease: object, facts: NodeFacts, tables: JobMoves, row: Row) -> None:
         self.lease: Callable[[], object] = ref(lease)
         """Returns None once the lease is collected, unless the fence must outlast it."""
         self.facts: NodeFacts | None = facts
         """The node whose writes are fenced. None once the fence has ended."""
+        self.tables = tables
         self.row = row
         self.condition = b""
         outer = FENCES.get()
@@ -92,7 +93,7 @@ def conditions_for(command: bytes, facts: NodeFacts) -> bytes:
         for fence in FENCES.get():
             if fence.facts is facts and fence.lease():
                 if not fence.condition:
-                    if facts.next_level < since.FENCES:
+                    if fence.tables.level() < since.FENCES:
                         break
                     fence.condition = FENCED + _encode(fence.row, MAX_STORED_DEPTH, 0) + FENCED
                 conditions += fence.condition
