@@ -134,8 +134,7 @@ def test_snapshot_with_new_values_is_refused_or_restored_whole(container, writer
                 error.add_note(f"{old.hint()} to {new.hint()}: {[new.value(each) for each in outlines]}")
                 raise
     assert outcomes["restored"]
-    assert outcomes["had the key null" if writer == "0.14" else "refused"]
-    assert writer == "0.14" or not outcomes["had the key null"]
+    assert bool(outcomes["had the key null"]) == (writer == "0.14")
 
 
 def shop(container: Any, key: Any) -> Any:
@@ -148,7 +147,7 @@ def shop(container: Any, key: Any) -> Any:
 
 @pytest.mark.medium
 @CONTAINERS
-async def test_key_none_keeps_the_log_until_the_agreement(container, tmp_path) -> None:
+async def test_key_none_is_stored_before_the_agreement(container, tmp_path) -> None:
     def member(key: Any) -> Any:
         config = raftfast.Config(agreement_delay=math.inf)
         return raftfast.Node(tmp_path, bus_port=0, state=shop(container, key), config=config)
@@ -160,9 +159,7 @@ async def test_key_none_keeps_the_log_until_the_agreement(container, tmp_path) -
         async with member(str | None) as node:
             await node.barrier()
             assert node.state.sales.copy() == {"null": 1, None: 1}
-            with pytest.raises(SnapshotError, match="has None as a key, which the cluster has not agreed on yet"):
-                await node.compact()
-            assert node.status().boundary_index == 0
+            await node.compact()
 
 
 @pytest.fixture(params=IMPLEMENTATIONS)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from raftfast.typed.large_dict.agreement import may_fail
 from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.large_dict.mapping import LargeDict
 from raftfast.typed.values import codec
@@ -19,6 +20,7 @@ from raftfast.typed.values.records import FieldRule
 from raftfast.version import since
 
 from .capture import Capture, apply_details, texts_of, without_mark
+from .collector import only_young_collections
 
 __all__ = ["Conversion", "decoded", "has_additions"]
 
@@ -54,7 +56,7 @@ class Conversion:
 
     def finish(self) -> None:
         """Converts the fields in short steps, or waits while another thread does. Idempotent."""
-        with self._lock:
+        with self._lock, only_young_collections():
             while self._large_to_split:  # a row that had a wrong type may have stayed an object
                 self._large_to_split.pop()._pages.write_kept()
             if self._changed and self._level >= since.KEPT_OBJECTS:
@@ -97,7 +99,10 @@ class Conversion:
     def _read(self, name: str, old: Form, parts: list[Part]) -> Any:
         form = self._forms[name]
         editor = form.editor_for_conversion(self._values[name], old) if isinstance(form, LargeForm) else None
-        return form.decode_pieces(PieceWriter(codec, PIECE_BYTES).joined(parts)) if editor is None else editor
+        if editor is not None:
+            return editor
+        # A dict whose keys change between `str` and `str | None` has a text that only the old form reads.
+        return (old if may_fail(old) else form).decode_pieces(PieceWriter(codec, PIECE_BYTES).joined(parts))
 
 
 def _stored(details: Details) -> list[Any]:
