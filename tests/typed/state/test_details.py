@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, timedelta, tzinfo
 from decimal import Decimal
 from enum import Flag, IntEnum, StrEnum
+from functools import cached_property
 from ipaddress import IPv4Address
 from typing import Any, NamedTuple, TypedDict
 
@@ -66,6 +67,11 @@ class Tag:
 @dataclass(eq=False)
 class Player:
     name: str = "ann"
+
+
+@dataclass(frozen=True, eq=False)
+class Token:
+    name: str = "a"
 
 
 @dataclass
@@ -184,7 +190,7 @@ def test_list_with_exactly_two_references_stays_shared(place: str, container: An
 
 
 @pytest.mark.usefixtures("_pieces")
-@pytest.mark.parametrize("record", [User, SlotsUser, Player, Model])
+@pytest.mark.parametrize("record", [User, SlotsUser, Player, Token, Model])
 def test_record_stays_shared(record: Any) -> None:
     kind = state_with(many=list[record], one=dict[str, record])
     state = restored(after(kind, f"s.many += [{record.__name__}() for _ in range(40)]; s.one['a'] = s.many[20]"))
@@ -317,6 +323,20 @@ def test_only_changed_attributes_of_own_code_are_stored() -> None:
     pages = restored(state).pages
     assert (pages[9].visits, pages[9].upper, hasattr(pages[1], "upper")) == (3, "A", False)
     assert pages[9].rules is RULES
+
+
+def test_cached_property_in_a_slot_is_no_attribute() -> None:
+    @attrs.frozen
+    class Price:
+        cents: int
+
+        @cached_property
+        def text(self) -> str:
+            return str(self.cents)
+
+    state = state_with(prices=list[Price])(prices=[Price(1)])
+    assert state.prices[0].text == "1"
+    assert b"".join(state.snapshot()) == b'{"prices":[{"cents":1}]}'
 
 
 def test_private_attribute_of_a_model_is_kept_but_not_compared() -> None:

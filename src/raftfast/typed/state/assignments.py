@@ -46,6 +46,8 @@ class Assignments:
         is_field = any(each is value for each in fields.values())
         if is_field or isinstance(value, DictLike):
             new = form.codec.copy(dict(value) if type(value) is defaultdict else value, MAX_STORED_DEPTH)
+        elif self.can_assign(self._plan.outlines[name], value, fields):  # the result must not depend on `originals`
+            new = value
         else:
             new = self._checked(form, dict(value) if type(value) is defaultdict else value)
         self._end_move(name, fields)

@@ -20,7 +20,7 @@ from .losses import other_attributes
 from .outlines import attributes_of, outline_of, part_of, possible
 from .records import RecordShape
 from .shapes import ABSENT, DictLike, parsed, shown
-from .singles import is_frozen
+from .singles import is_plain_value
 from .walk_kinds import Path
 
 __all__ = [
@@ -153,7 +153,7 @@ class Describer:
     ) -> None:
         kind = type(value)
         attributes = attributes_of(shape, value)
-        if attributes or not is_frozen(kind):
+        if attributes or not is_plain_value(kind):
             self._seen[id(value)] = value, description
         fields = description["fields"] = {}
         description["record"] = name_of(kind)

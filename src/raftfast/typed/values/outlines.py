@@ -30,7 +30,7 @@ from .shapes import (
     TextShape,
     TupleShape,
 )
-from .singles import has_other_room, is_frozen, names_of_class, other_slots
+from .singles import has_other_room, is_plain_value, names_of_class, other_slots
 from .unions import UnionShape
 from .walk_kinds import Kind
 
@@ -93,7 +93,7 @@ class _Builder:
                 outline.kind = Kind.CLOSED
                 outline.accepted = frozenset(shape.other_kinds)
         if outline.kind == Kind.RECORD:
-            outline.is_mutable = bool(outline.parts or outline.usual is not None) and not is_frozen(cls)
+            outline.is_mutable = bool(outline.parts or outline.usual is not None) and not is_plain_value(cls)
         elif outline.kind >= Kind.CLOSED:
             outline.is_mutable = cls.__hash__ in (None, object.__hash__)  # type: ignore[comparison-overlap]
 
