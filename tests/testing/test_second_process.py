@@ -18,7 +18,7 @@ pytestmark = pytest.mark.medium
 class Hashes(raftfast.State):
     value: int = 0
 
-    @raftfast.command
+    @raftfast.command(deterministic=True)
     def add(self, key: str) -> None:
         self.value += hash(key) % 1000
 
@@ -26,7 +26,7 @@ class Hashes(raftfast.State):
 class Answers(raftfast.State):
     value: int = 0
 
-    @raftfast.command
+    @raftfast.command(deterministic=True)
     def ask(self, n: int) -> int:
         return os.getpid()
 
@@ -36,7 +36,7 @@ class Late(raftfast.State):
 
     values: list[int]
 
-    @raftfast.command
+    @raftfast.command(deterministic=True)
     def add(self, n: int) -> None:
         self.values.append(os.getpid() if len(self.values) == 60 else 1 << 60)
 
@@ -50,7 +50,7 @@ class Sound(raftfast.State):
 
 
 class HashesNow(Hashes):
-    @raftfast.command
+    @raftfast.command(deterministic=True)
     def add(self, key: str, times: int = 1) -> None:
         self.value += times * hash(key) % 1000
 
@@ -125,7 +125,7 @@ def test_script_without_a_main_guard_is_compared_once(tmp_path) -> None:
     script = tmp_path / "script.py"
     script.write_text(
         "import raftfast\nfrom raftfast.testing import Simulation\n\n\n"
-        "class Mine(raftfast.State):\n    value: int = 0\n\n    @raftfast.command\n"
+        "class Mine(raftfast.State):\n    value: int = 0\n\n    @raftfast.command(deterministic=True)\n"
         "    def add(self, key: str) -> None:\n        self.value += hash(key) % 1000\n\n\n"
         "Simulation(1, 3, state=Mine).run()\n"
     )

@@ -57,11 +57,12 @@ class Full(Exception):
 
 
 class Released(State):
+    refused = ("d",)
     notes: dict[str, str]
 
     @command(raises=Full)
     def book(self, key: str, note: str = "") -> str:
-        if note == "d":
+        if note in self.refused:
             raise Full
         self.notes[key] = note
         return note
