@@ -16,7 +16,7 @@ import logging
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -101,9 +101,11 @@ def state_of(record: Any, container: Any = dict, plan: str = "free") -> Any:
 def commands(state: Any, verb: str) -> Job:
     texts = [f"{verb} [{n * 7 % RECORDS}]".encode() for n in range(COMMANDS)]
 
+    apply = state._inner.apply  # a node calls this
+
     def run() -> None:
         for text in texts:
-            state.apply(2, text)
+            apply(2, text)
 
     return run
 
@@ -153,14 +155,12 @@ CASES: dict[str, Callable[[], Job]] = {
 }
 
 
-def serve() -> None:
-    """Reads the names of cases, and answers each with the seconds of one round."""
+def serve(name: str) -> None:
+    """Answers each line with the seconds of one round."""
     logging.disable()
-    name, job = "", None
-    for line in sys.stdin:
-        if line != name or job is None:
-            name, job = line, CASES[line.strip()]()
-            job()
+    job = CASES[name]()
+    job()
+    for _ in sys.stdin:
         gc.collect()
         began = time.process_time()
         result = job()
@@ -168,21 +168,21 @@ def serve() -> None:
         del result
 
 
-def rows(pythons: list[str], names: list[str], rounds: int) -> Iterator[str]:
+def row(pythons: list[str], name: str, rounds: int) -> str:
+    """Each row gets new processes, because an earlier one would scatter its records in memory."""
     pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "encoding": "utf-8"}
-    workers = [subprocess.Popen([python, __file__, "--serve"], **pipes) for python in pythons]
+    workers = [subprocess.Popen([python, __file__, "--serve", name], **pipes) for python in pythons]
 
-    def seconds(worker: Any, name: str) -> float:
-        print(name, file=worker.stdin, flush=True)
+    def seconds(worker: Any) -> float:
+        print(file=worker.stdin, flush=True)
         return float(worker.stdout.readline())
 
-    for name in names:
-        times = zip(*([seconds(worker, name) for worker in workers] for _ in range(rounds)), strict=True)
-        best = [min(each) * (1e6 / COMMANDS if name.endswith("µs") else 1e3) for each in times]
-        ratios = [f"{best[0] / each:.2f}" for each in best[1:]]
-        yield "| " + " | ".join([name, *(f"{each:.3g}" for each in best), *ratios]) + " |"
+    times = zip(*(list(map(seconds, workers)) for _ in range(rounds)), strict=True)
+    best = [min(each) * (1e6 / COMMANDS if name.endswith("µs") else 1e3) for each in times]
     for worker in workers:
         worker.communicate()
+    ratios = [f"{best[0] / each:.2f}" for each in best[1:]]
+    return "| " + " | ".join([name, *(f"{each:.3g}" for each in best), *ratios]) + " |"
 
 
 def main() -> None:
@@ -190,16 +190,16 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=15)
     parser.add_argument("--other", help="an interpreter with another release of raftfast")
     parser.add_argument("--only", default="", help="measure only the rows with this text")
-    parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--serve", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve:
-        serve()
+        serve(options.serve)
         return
     heads = [f"{RECORDS:,} records, CPU time", "this release", *(("the other", "ratio") if options.other else ())]
     print("| " + " | ".join(heads) + " |\n" + "|---" * len(heads) + "|")
-    names = [name for name in CASES if options.only in name]
-    for row in rows([sys.executable, *filter(None, [options.other])], names, options.rounds):
-        print(row, flush=True)
+    for name in CASES:
+        if options.only in name:
+            print(row([sys.executable, *filter(None, [options.other])], name, options.rounds), flush=True)
 
 
 if __name__ == "__main__":
