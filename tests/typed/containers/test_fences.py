@@ -243,6 +243,32 @@ async def test_task_that_outlives_its_block_stays_fenced_only_after_a_loss(
             second.check()
 
 
+@each_kind
+@pytest.mark.parametrize("gives_up", [False, True])
+async def test_tasks_of_a_block_stay_fenced_after_a_loss_that_no_clock_shows(
+    tmp_path: Path, kind: str, gives_up: bool
+) -> None:
+    go = asyncio.Event()
+
+    async def later() -> int:
+        await go.wait()
+        return await node.state.add(1)
+
+    async with shop(tmp_path) as node:
+        with suppress(LeaseLost):
+            async with await take(node, kind) as held:
+                task = asyncio.create_task(later())
+                await lose(node, held)
+                if gives_up:
+                    await (held.release() if isinstance(held, Lease) else held.finish())
+                else:
+                    await asyncio.gather(node.state.add(1), task)
+        go.set()
+        with pytest.raises(LeaseLost):
+            await task
+        assert await node.state.add(10) == 10
+
+
 async def test_lost_block_that_ends_in_another_task_frees_the_task_that_began_it(tmp_path: Path) -> None:
     async with shop(tmp_path) as node:
         lock = node.lock("x", ttl=1000)
