@@ -10,6 +10,7 @@ import pytest
 
 from client_cluster import site, until
 from raftfast import Config, Node, Rejected, StorageError, cli
+from raftfast.core.member import Need
 from raftfast.testing import Cluster
 from written_releases import Releases
 
@@ -176,6 +177,22 @@ async def test_killed_members_get_the_state_from_one_with_the_previous_release(s
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick_comparisons")
+async def test_graceful_stop_before_the_replay_does_not_vouch_for_the_killed_run(shops) -> None:
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        await paid_and_killed(cluster, [0, 1, 2])
+        for at in range(3):  # without a quorum, it can't know that the call is committed
+            await deployed(cluster, kinds, shops["first"], [at])
+            await cluster.nodes[at].close()
+        await deployed(cluster, kinds, shops["changed"], [0, 1, 2])
+        assert [node._member().doubt.need for node in cluster.nodes] == [Need.SNAPSHOT] * 3
+        await deployed(cluster, kinds, shops["first"], [1])
+        await until(lambda: all(node.ready for node in cluster.nodes))
+        assert [node.state.balance for node in cluster.nodes] == [100] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick_comparisons")
 async def test_cluster_below_level_5_does_not_wait_for_a_snapshot(shops) -> None:
     kinds = [shops["first"]]
     async with Cluster(3, state=lambda: kinds[-1](), config=Config(node_timeout=1.0, max_level=4)) as cluster:
@@ -203,3 +220,24 @@ async def test_member_with_a_changed_command_stops_at_its_third_repair(shops, tm
         ]
         await sound.state.pay(1)
         assert sound.state.balance == paid + 1
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick_comparisons")
+async def test_repairs_under_the_previous_release_do_not_stop_the_next_one(shops) -> None:
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        odd, sound = await cluster.followers()
+        await odd.state.pay(100)
+        await until(lambda: all(node.status().agreed_program for node in cluster.nodes))
+        for count in (1, 2):
+            vars(odd.state)["balance"] = 0
+            await until(lambda count=count: counted([odd], "states_repaired") == count and odd.ready)
+        at = cluster.nodes.index(odd)
+        await deployed(cluster, kinds, shops["rewritten"], [at])
+        odd = cluster.nodes[at]
+        await odd.state.pay(1)
+        vars(odd.state)["balance"] = 0
+        await until(lambda: odd.failure or counted([odd], "states_repaired"))
+        assert odd.failure is None
+        assert odd.state.balance == sound.state.balance == 101

@@ -68,6 +68,8 @@ class CodeWatch:
         self._written: CodeRecord | None = None
         self._is_writing = False
         self._has_stopped = False
+        self._killed_at = 0
+        """The last index of the log at this start, unless the run before has stopped gracefully."""
         self._seen_call = self._stored_call = code.last_call()
         self._stored_at = driver.world.clock()
 
@@ -78,6 +80,8 @@ class CodeWatch:
         """
         member = self._member
         record = self._written = CodeRecord.read(self._files) if self._code.text else None
+        if record is None or not record.has_stopped:
+            self._killed_at = member.raft.log.last_index
         if record is None:
             return
         member.doubt.code_since = record.since
@@ -90,8 +94,8 @@ class CodeWatch:
         names = ",".join(change.name for change in named)
         reason = (
             f"the log may have answered calls of {named[0].name}, and this release has changed {named[0].part}. Start "
-            "the previous release, and stop it gracefully. Or, to apply those calls with the new code, set "
-            f"{self._code.way_out}={names} for one start"
+            "the previous release, and stop it gracefully once it is ready. Or, to apply those calls with the new "
+            f"code, set {self._code.way_out}={names} for one start"
         )
         if member.raft.voters == {member.node_id}:
             if is_answered:
@@ -164,10 +168,11 @@ class CodeWatch:
                 yield
 
     def end(self) -> Procedure[None]:
-        """Does `procedures.end`, and records that if the state was stored."""
-        applied = self._member.raft.last_applied
+        """Does `procedures.end`, and records that if the stored state has what this run and a killed one answered."""
+        raft = self._member.raft
+        answered = max(raft.last_applied, min(self._killed_at, raft.log.last_index))
         yield from procedures.end(self._driver)
-        self._has_stopped = self._driver.storage.stored_index >= applied
+        self._has_stopped = self._driver.storage.stored_index >= answered
         yield from self.record()
 
     def tick(self) -> None:

@@ -46,7 +46,8 @@ class Repair:
         if member.raft.doubt or member.installing or self._is_saving:
             return
         self._name = "first" if count == 1 else "last"  # only the first has answers that no repair has touched
-        self._is_last = has_other_code and count > _MAX_REPAIRS
+        in_vain = min(count - 1, member.counters.get("states_repaired", 0))  # an earlier run may have had other code
+        self._is_last = has_other_code and in_vain >= _MAX_REPAIRS
         member.doubt.begin_for_verdict(f"its state after log entry {index} differs from that of the cluster")
         self.tick()
 
