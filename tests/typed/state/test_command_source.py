@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -160,6 +161,20 @@ def test_sound_command_is_not_refused(shop, body: str) -> None:
     kind = shop(body)
     assert refuse_nondeterministic(kind()) == []
     assert "its body" in code_of(kind).text  # the reader has not given up
+
+
+@pytest.mark.parametrize("head", ["KIND: typing.ClassVar[str] = 'a'", "size: int = field(default=0, init=False)"])
+def test_argument_by_position_replaces_a_default_from_the_clock(shop, head: str) -> None:
+    top = f"import typing\n@dataclass\nclass Event:\n {head}\n name: str\n at: float = field(default_factory=time.time)"
+    assert refuse_nondeterministic(shop("return Event(name, n).at", top=top)()) == []
+    assert len(refuse_nondeterministic(shop("return Event(name).at", top=top)())) == 1
+
+
+def test_file_that_was_replaced_after_its_import_gives_no_other_function(shop) -> None:
+    kind = shop("self.value = n")
+    path = Path(kind.run.function.__code__.co_filename)
+    path.write_text("\n" * (kind.run.function.__code__.co_firstlineno - 1) + "def other():\n    return time.time()\n")
+    assert refuse_nondeterministic(kind()) == []
 
 
 def test_lazy_settings_are_not_woken(shop) -> None:

@@ -114,8 +114,8 @@ class Source:
             return
         self._seen.add(function)
         node = definition_of(function)
-        if not isinstance(node, ast.FunctionDef):
-            return
+        if not (isinstance(node, ast.FunctionDef) and node.name == function.__code__.co_name):
+            return  # a deploy may have replaced the file since its import
         names = vars(builtins) | function.__globals__
         for free, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
             with suppress(ValueError):  # the cell is still empty
@@ -234,9 +234,9 @@ class Source:
             for each in getattr(self._sources.class_definition(base), "body", ()):
                 if isinstance(each, ast.AnnAssign):
                     fields[ast.unparse(each.target)] = each, names
-        for at, (name, (field, names)) in enumerate(fields.items()):
+        for name, (field, names) in fields.items():
             self._read_records_in(field.annotation, names)
-            if field.value is not None and not (call and _gives(call, at, name, field.value)):
+            if field.value is not None and not (call and _gives(call, kind, name, field.value)):
                 self._add(f"the default of {kind.__name__}.{name}", text_of(field.value))
                 if call is not None:
                     self._search(field.value, names)
@@ -247,11 +247,17 @@ class Source:
                     self._follow(inspect.getattr_static(kind, name, None), is_of_state=False)
 
 
-def _gives(call: ast.Call, at: int, name: str, default: ast.expr) -> bool:
-    """Returns whether a call of a class may give the value of its field number `at`, also under an alias."""
-    names = {name, None, *(each.value for each in ast.walk(default) if isinstance(each, ast.Constant))}
+def _gives(call: ast.Call, kind: type, name: str, default: ast.expr) -> bool:
+    """Returns whether a call of a class may give the value of its field `name`, also under an alias."""
+    aliases = (each.value for each in ast.walk(default) if isinstance(each, ast.Constant))
+    given = [each.arg for each in call.keywords]
+    if call.args:
+        try:
+            given += list(inspect.signature(kind).parameters)[: len(call.args)]
+        except ValueError:  # the constructor is not written in Python
+            return True
     has_stars = any(isinstance(each, ast.Starred) for each in call.args)
-    return has_stars or at < len(call.args) or any(each.arg in names for each in call.keywords)
+    return has_stars or not {name, name.lstrip("_"), None, *aliases}.isdisjoint(given)
 
 
 def _variables_in(body: ast.AST) -> list[str]:
