@@ -32,6 +32,7 @@ from updated_members import Members
 BOARD = [[0], [0]]
 NO_TAGS: list[str] = []
 RULES = {"limit": [1]}
+COUNTS = [Counter("a")]
 
 
 class Status(StrEnum):
@@ -52,6 +53,21 @@ class Rights(Flag):
 class User:
     name: str = "ann"
     tags: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Admin(User):
+    rights: int = 0
+
+
+@dataclass
+class Failure(Exception):
+    code: int = 0
+    line: int = 0
+
+
+class Untracked(msgspec.Struct, gc=False):
+    name: str = "ann"
 
 
 @dataclass(slots=True)
@@ -190,7 +206,7 @@ def test_list_with_exactly_two_references_stays_shared(place: str, container: An
 
 
 @pytest.mark.usefixtures("_pieces")
-@pytest.mark.parametrize("record", [User, SlotsUser, Player, Token, Model])
+@pytest.mark.parametrize("record", [User, SlotsUser, Untracked, Player, Token, Model])
 def test_record_stays_shared(record: Any) -> None:
     kind = state_with(many=list[record], one=dict[str, record])
     state = restored(after(kind, f"s.many += [{record.__name__}() for _ in range(40)]; s.one['a'] = s.many[20]"))
@@ -283,6 +299,13 @@ def test_value_of_no_supported_type_fails_the_snapshot_by_name(line: str, text: 
         after(state_with(items=dict[str, dict[str, int]]), line).snapshot()
 
 
+@pytest.mark.usefixtures("_pieces")
+def test_dict_with_a_wrong_item_keeps_its_odd_keys() -> None:
+    line = "s.d[Status.NEW] = 1; s.d['x'] = None; s.d[5] = 2; s.d[Status.PAID] = 3"
+    state = after(state_with(d=dict[str, int]), line)
+    assert repr(restored(state).d) == repr(state.d)
+
+
 def test_restored_defaultdict_gives_new_values() -> None:
     kind = state_with(items=list[dict[str, dict[str, int]]])
     (items,) = restored(after(kind, "s.items.append(defaultdict(lambda: defaultdict(int)))")).items
@@ -347,6 +370,46 @@ def test_private_attribute_of_a_model_is_kept_but_not_compared() -> None:
     routers[0].own.models[0]._visits = 5
     assert restored(routers[0].own, type(routers[0].own)).models[0]._visits == 5
     assert len({b"".join(each.compared_part(each.snapshot())) for each in routers}) == 1
+
+
+def test_attribute_of_an_exception_is_kept() -> None:
+    state = after(state_with(errors=list[Failure]), "s.errors.append(Failure()); s.errors[0].seen = 1")
+    assert restored(state).errors[0].seen == 1
+
+
+# -- digests -----------------------------------------------------------------------------------------------------------
+
+COMPARED = state_with(users=list[User], pages=list[Page], counts=list[dict[str, int]], scores=dict[Player, int])
+
+
+def compared(state: Any) -> bytes:
+    return b"".join(capture.without_details(state.snapshot()))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "s.counts += COUNTS",
+        "s.users.append(Admin('ann', NO_TAGS))",
+        "s.users.append(User('ann', NO_TAGS)); s.users[0].name = None",
+        "s.pages.append(Page()); s.pages[0].path = None",
+        "s.users.append(([],)); s.users[-1][0].append(s.users[-1])",
+        "s.scores |= {Player(): n for n in range(40)}",
+    ],
+)
+def test_sound_members_have_one_digest(monkeypatch: pytest.MonkeyPatch, line: str) -> None:
+    restoring = restored(after(COMPARED, line), COMPARED)
+    restoring.apply(2, COMPARED.run.encode(line))
+    expected = compared(after(COMPARED, line, line))
+    monkeypatch.setattr(capture, "PIECE_BYTES", 200)
+    assert compared(restoring) == expected
+
+
+def test_digest_covers_wrong_items_and_attributes() -> None:
+    values = ["Admin('a')", "Admin('b')", "Admin('a', ['c'])", "{1}", "{2}", "{1: b'a'}", "{1: b'b'}", "Status.NEW"]
+    lines = [f"s.users.append({value})" for value in (*values, "Status.PAID", "Decimal(1)", "Decimal(2)")]
+    lines += [f"s.users.append(User()); s.users[0].{each}" for each in ("a = 1", "a = 2", "b = 1")]
+    assert len({compared(after(COMPARED, line)) for line in lines}) == len(lines)
 
 
 # -- assignments -------------------------------------------------------------------------------------------------------
@@ -438,6 +501,44 @@ def test_wrong_item_survives_a_renamed_class_and_a_new_field() -> None:
     assert restored(state, state_with(sales=list[new])).sales == [new(0, Status.NEW, "none")]
 
 
+def test_release_may_drop_an_enum_that_no_hint_names() -> None:
+    kind = state_with(a=list[str], b=dict[str, int])
+    text = b"".join(after(kind, "s.a.append(Status.NEW); s.b[Status.PAID] = 1").snapshot())
+    for old, new in ((b":Status", b":Dropped"), (b'"name":"', b'"name":"DROPPED_')):
+        state = kind()
+        state.restore([text.replace(old, new)])
+        assert repr((state.a, state.b)) == "(['new'], {'paid': 1})"
+
+
+def release_with_subclass(*more: Any) -> Any:
+    record = make_dataclass("Record", [("name", str), *more])
+    kind = state_with(a=list[record])
+    kind.record, kind.special = record, make_dataclass("Special", [], bases=(record,))
+    return kind
+
+
+def test_subclass_gets_the_new_field_of_its_base_at_the_agreement() -> None:
+    members = Members(release_with_subclass())
+    members.call(members[0], "run", "s.a.append(s.special('x'))")
+    new = release_with_subclass(("points", int, 5))
+    members[0].restart(new)
+    members[0].state.a[0].points = 6
+    assert b"points" not in members[0].snapshot()
+    assert len({b"".join(each.router.compared_part([each.snapshot()])) for each in members}) == 1
+    for member in members[1:]:
+        member.restart(new)
+    members.agree()
+    assert [member.state.a for member in members] == [[new.special("x", 5)]] * 3
+
+
+def test_new_field_may_not_wipe_an_attribute_of_its_name() -> None:
+    members = Members(release_with_subclass())
+    members.call(members[0], "run", "s.a.append(s.record('x')); s.a[0].points = 7")
+    members[0].compact()
+    with pytest.raises(SnapshotError, match=r"Record\.points, which the agreement would reset"):
+        members[0].restart(release_with_subclass(("points", int, 5)))
+
+
 def test_agreement_keeps_the_details() -> None:
     def release(*more: Any) -> Any:
         record = make_dataclass("Record", [("name", str), *more])
@@ -512,7 +613,7 @@ def test_forged_detail_imports_nothing_and_runs_no_code(detail: Any, is_read: bo
     assert (RAN, Status.NEW.value, "antigravity" in sys.modules) == ([], "new", False)
 
 
-@pytest.mark.parametrize("text", [b'{"a":[', b'{"a":["\xff"]}', b'{"a":[],"#":{}}', b'{"a":[],"=":[1]}'])
+@pytest.mark.parametrize("text", [b"[]", b'{"a":[', b'{"a":["\xff"]}', b'{"a":[],"#":{}}', b'{"a":[],"=":[1]}'])
 def test_damaged_text_raises_snapshot_error(text: bytes) -> None:
     with pytest.raises(SnapshotError):
         state_with(a=list[str])().restore([text])

@@ -113,7 +113,7 @@ def test_damaged_details_are_read_or_raise_snapshot_error(kind: Any, count: int)
         text = b"".join(drawn_state(kind, seed, [*ALL, "wrong types"]).snapshot())
         for _ in range(25):
             stored = json.loads(text)
-            places = [each for key in "#=" if key in stored for each in [(stored, key), *places_in(stored[key])]]
+            places = [(stored, "#"), *places_in(stored["#"])] if "#" in stored else []
             for container, key in rng.sample(places, min(len(places), rng.randint(1, 2))):
                 other, at = rng.choice(places)
                 container[key] = json.loads(json.dumps(rng.choice([rng.choice(odd), other[at]])))

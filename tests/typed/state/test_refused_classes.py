@@ -81,6 +81,13 @@ def test_default_that_would_lose_its_class_is_refused(hint: Any, default: Any, k
     assert type(class_with({"counts": Counter[str]}, counts=Counter("a"))().counts) is Counter
 
 
+def test_large_dict_may_have_no_keys_that_are_compared_by_identity() -> None:
+    player = dataclass(eq=False)(type("Player", (), {"__annotations__": {"name": str}}))
+    with pytest.raises(TypeError, match=r"Shop\.scores has keys that are compared by identity"):
+        class_with({"scores": LargeDict[tuple[player, int], int]})()
+    assert class_with({"scores": dict[player, int]})()
+
+
 @pytest.mark.parametrize("name", ["_inner", "belong", "called_by"])
 def test_name_that_state_uses_is_refused(name: str) -> None:
     helper = {name: lambda self: 1}

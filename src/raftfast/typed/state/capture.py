@@ -14,7 +14,7 @@ from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.values import codec, walk
 from raftfast.typed.values.classes import Classes
 from raftfast.typed.values.describing import MAX_NESTING, NO_DATA, Describer
-from raftfast.typed.values.details import Detail, Details
+from raftfast.typed.values.details import Details
 from raftfast.typed.values.details_reading import DetailReader
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, packed
 from raftfast.typed.values.outlines import outline_of
@@ -23,25 +23,25 @@ from raftfast.typed.values.shapes import CollectionShape, DictShape, Malformed, 
 from raftfast.typed.values.walk_kinds import Ranges
 
 __all__ = [
+    "CHECKSUM",
     "DETAILS",
     "DETAILS_DEPTH",
-    "SHARING",
     "Capture",
     "apply_details",
     "can_keep",
     "texts_of",
+    "without_details",
     "without_mark",
-    "without_sharing",
 ]
 
+CHECKSUM = "="
 DETAILS = "#"
-SHARING = "="
-"""The keys of the two lists of details. They come after the fields, and only if they have any. No field has these."""
+"""The keys that may follow the fields. Digests cover the checksum instead of the details."""
 
 DETAILS_DEPTH = 2 * MAX_NESTING + MAX_STORED_DEPTH
 
 _MARK = b"\n"
-"""Stands in front of the list `SHARING`, so that a digest can end there. The text has no other line feed."""
+"""Stands in front of the key `DETAILS`, so that a digest can end there. The text has no other line feed."""
 
 _GROUP = 2000
 """The details that are turned into text in one step."""
@@ -103,6 +103,10 @@ class Capture:
                     found.visit(outline.item, (name, step), item)
             elif name not in self._wrong_fields:
                 found.visit(outline, (name,), self._values[name])
+        for at, (path, outline, container) in enumerate(found.keyed):
+            if len(path) == 1 and (left_out := {each[0] for each in self._wrong_items.get(path[0], ())}):
+                keys = (key for position, key in enumerate(container) if position not in left_out)
+                found.keyed[at] = path, outline, dict.fromkeys(keys)  # a reader replaces the keys of the text
         details = Details(self._classes, constants, found)
         for name in self._wrong_fields:
             details.add_field(name, outline_of(self._forms[name].shape), self._values[name])
@@ -125,14 +129,21 @@ def can_keep(field: Any, refused: Refused, classes: Classes) -> bool:
 
 
 def texts_of(details: Details, comma: bytes) -> Iterator[bytes]:
-    """Yields the keys and the lists of details. `comma` goes in front of the first key."""
-    compared, others = details.finish()
-    yield from _listed(DETAILS, iter(compared), comma)
-    yield from _listed(SHARING, iter(others), _MARK + (b"," if compared else comma))
+    """Yields the checksum and the list of details with their keys, if any. `comma` goes in front of the first key."""
+    checksum, rest = details.finish()
+    if checksum is not None:
+        yield b'%b"%b":%d' % (comma, CHECKSUM.encode(), checksum)
+        comma = b","
+    start = b'%b%b"%b":[' % (_MARK, comma, DETAILS.encode())
+    while group := list(islice(rest, _GROUP)):
+        yield start + packed(json.dumps(group, ensure_ascii=False, separators=(",", ":"), check_circular=False)[1:-1])
+        start = b","
+    if start == b",":
+        yield b"]"
 
 
-def without_sharing(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """Yields the text of a state as it would be without the list `SHARING`. The pieces may be cut anywhere."""
+def without_details(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the text of a state as it would be without the list of details. The pieces may be cut anywhere."""
     rest = iter(pieces)
     for piece in rest:
         if _MARK in piece:
@@ -147,15 +158,6 @@ def without_mark(pieces: Iterable[bytes]) -> Iterator[bytes]:
     return (bytes(piece).replace(_MARK, b"", 1) for piece in pieces)
 
 
-def _listed(key: str, details: Iterator[Detail], comma: bytes) -> Iterator[bytes]:
-    start = b'%b"%b":[' % (comma, key.encode())
-    while group := list(islice(details, _GROUP)):
-        yield start + packed(json.dumps(group, ensure_ascii=False, separators=(",", ":"), check_circular=False)[1:-1])
-        start = b","
-    if start == b",":
-        yield b"]"
-
-
 def apply_details(forms: dict[str, Form], values: dict[str, Any], details: list[Any], classes: Classes) -> None:
     """Applies parsed details to fields that nobody reads yet. Raises Unreadable."""
     if not details:
@@ -168,9 +170,8 @@ def apply_details(forms: dict[str, Form], values: dict[str, Any], details: list[
     reader.apply(details)
     for name, items in reader.items.items():
         positions = [each[0] for each in items]
-        if positions != sorted(set(positions)) or not 0 <= positions[0] <= positions[-1] < len(values[name]) + len(
-            items
-        ):
+        count = len(values[name]) + len(items)
+        if positions != sorted(set(positions)) or not 0 <= positions[0] <= positions[-1] < count:
             raise Malformed("has an item that does not fit")
         if name not in large:
             _insert(values[name], items)

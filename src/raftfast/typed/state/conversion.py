@@ -19,7 +19,7 @@ from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.records import FieldRule
 from raftfast.version import since
 
-from .capture import Capture, apply_details, texts_of, without_mark
+from .capture import DETAILS, Capture, apply_details, texts_of, without_mark
 from .collector import only_young_collections
 
 __all__ = ["Conversion", "decoded", "has_additions"]
@@ -107,9 +107,8 @@ class Conversion:
 
 def _stored(details: Details) -> list[Any]:
     """Returns the details as a reader of a snapshot gets them."""
-    return [
-        detail for each in parsed(b"{%b}" % b"".join(without_mark(texts_of(details, b"")))).values() for detail in each
-    ]
+    stored: list[Any] = parsed(b"{%b}" % b"".join(without_mark(texts_of(details, b"")))).get(DETAILS, [])
+    return stored
 
 
 def _fields_in(details: list[Any]) -> set[str]:

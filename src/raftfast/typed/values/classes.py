@@ -54,15 +54,14 @@ class Classes:
         """If several forms have a class, the first one counts."""
         self._records: dict[type, RecordShape | None] = {}
         self._singles: set[type] = {*SHAPES}
-        self._named: dict[tuple[type, str], type] = {}
-        self.omitted: set[tuple[type, str]] = set()
-        """The fields that snapshots leave out during an update."""
+        self._named: dict[tuple[type, str], type | None] = {}
+        self._omitted: set[tuple[type, str]] = set()
         for form in forms:
             self._singles.update(hook.kind for hook in form.builder.hooks.values())
             for record in form.builder.records:
                 if record.kind is not dict and self._records.setdefault(record.kind, record) is record:
                     omitted = (name for name, each in record.fields.items() if each.rule is FieldRule.OMIT)
-                    self.omitted.update((record.kind, name) for name in omitted)
+                    self._omitted.update((record.kind, name) for name in omitted)
         self._hinted = tuple(self._records)
 
     def record_of(self, kind: type) -> RecordShape | None:
@@ -84,6 +83,14 @@ class Classes:
         """Returns whether the hints name a class of records, or one of its bases."""
         return issubclass(kind, self._hinted)
 
+    def is_omitted(self, kind: type, name: str) -> bool:
+        """Returns whether snapshots leave out a field of a class, or of one of its bases, until the agreement."""
+        return bool(self._omitted) and any((base, name) in self._omitted for base in kind.__mro__)
+
+    def hinted_base(self, kind: type) -> RecordShape | None:
+        """Returns the shape of the nearest class that the hints name, among a class of records and its bases."""
+        return next((self._records[base] for base in kind.__mro__ if base in self._hinted), None)
+
     def is_single(self, kind: type) -> bool:
         """Returns whether the values of a class are stored by the class alone, as a `date` or a type of `store_as`."""
         if kind in self._singles or kind in HOOKS:
@@ -101,9 +108,9 @@ class Classes:
                 kind for kind in _family(base) if vars(type)["__name__"].__get__(kind) == last
             ]
             exact = [kind for kind in found if name_of(kind) == name]
-            if not exact and len(set(map(name_of, found))) != 1:
-                raise Unreadable(f"has a value of the class {shown(name)}, which this program has not defined")
-            self._named[base, name] = (exact or found)[-1]
+            self._named[base, name] = (exact or found)[-1] if exact or len(set(map(name_of, found))) == 1 else None
+        if self._named[base, name] is None:
+            raise Unreadable(f"has a value of the class {shown(name)}, which this program has not defined")
         return self._named[base, name]
 
     def reachable(self, value: Any) -> Iterator[Any]:

@@ -119,6 +119,8 @@ class Describer:
         description: dict[str, Any] = {}
         if isinstance(value, Enum):
             description |= self._member(value)
+            if any(each.cls in (str, int, float) and isinstance(value, each.cls) for each in hints):
+                description["plain"] = self._plain(value)
         elif kind not in (OrderedDict, Counter) and self._classes.is_single(kind):
             if kind.__hash__ in (None, object.__hash__):  # type: ignore[comparison-overlap]
                 self._seen[id(value)] = value, description
@@ -142,6 +144,12 @@ class Describer:
         raise Undescribable(f"holds a {shown(kind.__name__)} that is no member of its enum")
 
     @staticmethod
+    def _plain(value: Any) -> Any:
+        """Takes a value of a subclass of `str`, `int`, `float` or `bytes`."""
+        base = base_of(value)
+        return getattr(base, f"__{base.__name__}__")(value)
+
+    @staticmethod
     def _single(value: Any) -> dict[str, Any]:
         try:
             return {"type": name_of(type(value)), "text": parsed(form_of(type(value)).write(value))}
@@ -161,7 +169,7 @@ class Describer:
         for name, item in shape.adapter.values(value).items():
             if item is ABSENT:
                 raise Undescribable(f"holds a {shown(kind.__name__)} whose field {name} is missing")
-            if (kind, name) not in self._classes.omitted:
+            if not self._classes.is_omitted(kind, name):
                 fields[name] = self.described(item, part_of(own, value, name), depth)
         self._add_attributes(description, attributes, depth)
 
@@ -194,7 +202,7 @@ class Describer:
                 self.described(each, part_of(outline, value, at), depth) for at, each in parts
             ]
         else:
-            description[base.__name__] = self.described(getattr(base, f"__{base.__name__}__")(value))
+            description[base.__name__] = self.described(self._plain(value))
         if base is deque:
             description["maxlen"] = value.maxlen
         if subclass := self.subclass(value):

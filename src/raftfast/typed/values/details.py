@@ -12,6 +12,7 @@ from operator import itemgetter
 from typing import Any, TypeAlias
 
 from . import walk
+from .checksums import Checksums, checksum
 from .classes import Classes
 from .derived import Constant, Derived
 from .describing import NO_DATA, SCALARS, Describer, Undescribable, attributes_of_subclass, base_of
@@ -44,6 +45,9 @@ class Details:
         self._derived = Derived(classes, constants)
         self._describer = Describer(classes, found.first)
         self._details: list[Detail] = []
+        self._checksums = Checksums(classes)
+        self._compared: list[Any] = []
+        """What digests cover of the details."""
         self._of_subclasses: list[tuple[Path, str, Any]] = []
         self._described: dict[int, Any] = {}
         """By its number in the walk, the description of each attribute that does not describe itself."""
@@ -77,12 +81,12 @@ class Details:
             self._details.append(("value", path, Describer(self._derived.classes, {}).described(value)))
 
     def _of_members(self) -> Iterator[Detail]:
-        descriptions: dict[int, Any] = {}
+        descriptions: dict[tuple[int, walk.Outline], Any] = {}
         for path, outline, member in self._members:
             if _is_converted(outline, member):
-                if id(member) not in descriptions:
-                    descriptions[id(member)] = Describer(self._derived.classes, {}).described(member)
-                yield "value", path, descriptions[id(member)]
+                if (key := (id(member), outline)) not in descriptions:
+                    descriptions[key] = Describer(self._derived.classes, {}).described(member, outline)
+                yield "value", path, descriptions[key]
 
     def _add_keys(self, path: Path, outline: walk.Outline, container: Any) -> None:
         hint = part_of(outline, container, None, is_key=outline.kind == Kind.DICT)
@@ -105,6 +109,7 @@ class Details:
             self._details.append((kind, (name,), *head, *(self._describer.described(*each) for each in values)))
         except Undescribable as error:
             raise Undescribable(f"{name} {error}") from None
+        self._compared.append((name, *head, *(self._checksums.of(value) for value, _ in values)))
 
     def describe_attributes(self) -> None:
         """Ends the first stage."""
@@ -113,9 +118,9 @@ class Details:
                 self._details.append(("attribute", path, name, description))
         attributes = self._found.attributes
         if not SCALARS.issuperset(map(type, map(_VALUE, attributes))):
-            others = [at for at, each in enumerate(attributes) if type(each[2]) not in SCALARS]
-            for at in sorted(others, key=lambda at: attributes[at][1][0] == "_"):  # the order in which they are read
-                self._described[at] = self._derived.described(self._describer, attributes[at][2])
+            for at, (_, _, value, _) in enumerate(attributes):
+                if type(value) not in SCALARS:
+                    self._described[at] = self._derived.described(self._describer, value)
         for outline, run in groupby(self._found.deriving, itemgetter(1)):
             codec = _list_codec(outline)
             records = map(_VALUE, run)
@@ -124,17 +129,22 @@ class Details:
                 self._deriving += [(codec, draft)] * bool(count)
                 self._deriving += [(codec, [codec.encode([each], _DEPTH)[1:-1]]) for each in left]
 
-    def finish(self) -> tuple[list[Detail], Iterable[Detail]]:
-        """Returns the details that all members agree on, and then those that digests must leave out.
+    def finish(self) -> tuple[int | None, Iterator[Detail]]:
+        """Returns the checksum of what all sound members agree on, or None if that is nothing; and the details.
 
-        One member may share a constant of the program where another has a restored copy. And a local read may fill a
-        private attribute.
+        It covers the values that the text leaves out, and the public attributes that are scalars. See `checksums`.
         """
-        compared = [*self._of_members(), *self._details]
-        private: list[Detail] = []
-        for detail in self._attributes():
-            (private if detail[2][0] == "_" else compared).append(detail)
-        return compared, (*(("same", *each) for each in self._found.shared), *private)
+        attributes = list(self._attributes())
+        self._compared += (
+            each[1:]
+            for each in attributes
+            if each[0] == "attribute" and each[2][:1] != "_" and type(each[3]) in SCALARS
+        )
+        total = None
+        for each in self._compared:
+            total = checksum(each, total or 0)
+        same = (("same", *each) for each in self._found.shared)
+        return total, chain(self._of_members(), self._details, same, attributes)
 
     def _attributes(self) -> Iterator[Detail]:
         """Yields the attributes that reading would not give back. That runs the code of their classes."""

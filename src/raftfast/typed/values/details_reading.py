@@ -81,9 +81,11 @@ class DetailReader:
             self._replace_keys(path, value, [self._built(each, hint) for each in data[0]])
         elif kind not in _ORDER:
             raise Malformed("has a detail of an unknown kind")
-        elif kind == "value" and value is not ABSENT:
+        elif value is ABSENT or isinstance(value, DictLike):  # a release has changed the field
+            pass
+        elif kind == "value":
             self._put(self._fields, path, self._built(*data))
-        elif value is not ABSENT and not isinstance(value, DictLike):
+        else:
             new = self._empty(base_of(value), *data)
             self._put(self._fields, path, _filled(new, base_of(value), value))
 
@@ -211,6 +213,13 @@ class DetailReader:
         is_own = self._classes.record_of(kind) is not None or (base_of(value) and not isinstance(value, Enum))
         if not is_own or name.startswith("__"):
             raise Malformed("has an attribute that can't be set")
+        if self._classes.is_omitted(kind, name):
+            if attribute is ABSENT:
+                return
+            raise Unreadable(
+                f"has data in the attribute {kind.__name__}.{name}, which the agreement would reset, because it is a "
+                "new field (give the field another name)"
+            )
         found = getattr_static(kind, name, None)
         if name in getattr(kind, "__private_attributes__", ()):
             if attribute is ABSENT:
@@ -269,12 +278,12 @@ class DetailReader:
                 raise Unreadable("refers to an object in a field that this version of the program has changed")
             return value
         if "enum" in description:
-            kind = self._class(description, "enum", Enum, outline)
-            if "bits" in description and issubclass(kind, Flag):
-                return kind(description["bits"])
-            if description["name"] not in kind.__members__:
-                raise Unreadable(f"has {kind.__name__}.{shown(description['name'])}, which this program lacks")
-            return kind.__members__[description["name"]]
+            try:
+                return self._member(description, outline)
+            except Unreadable:
+                if "plain" not in description:
+                    raise
+                return self._built(description["plain"])  # no hint names the enum, so a release may change it
         if "type" in description:
             kind = self._class(description, "type", object, outline)
             if not self._classes.is_single(kind):
@@ -284,6 +293,14 @@ class DetailReader:
         for name, each in description.get("attributes", {}).items():
             self._attributes.append((value, name, self._built(each)))
         return value
+
+    def _member(self, description: dict[str, Any], outline: walk.Outline | None) -> Any:
+        kind = self._class(description, "enum", Enum, outline)
+        if "bits" in description and issubclass(kind, Flag):
+            return kind(description["bits"])
+        if description["name"] not in kind.__members__:
+            raise Unreadable(f"has {kind.__name__}.{shown(description['name'])}, which this program lacks")
+        return kind.__members__[description["name"]]
 
     def _noted(self, description: dict[str, Any], value: Any) -> Any:
         if "number" in description:
