@@ -249,19 +249,29 @@ class Repairs(Simulation):
         for _ in range(30):
             self.run_for(2 * self._timeout)
             self.bring_in_lost()
-            waiting = [node for node in self.nodes if node.member and node.member.raft.doubt and not node.is_outvoted]
+            waiting = [node for node in self.nodes if node.member and node.member.raft.doubt]
             leader = self.leader()
             if leader in waiting and all(
                 node in waiting or node.member.raft.awaits_snapshot for node in self._voters()
             ):
-                self.run_for(3 * self._timeout)
-                if leader.member and leader.member.raft.doubt and leader is self.leader():
+                self.run_for(5 * self._timeout)
+                if leader.member and leader.member.raft.doubt and not leader.is_outvoted and leader is self.leader():
+                    self._check_wait(leader)
                     leader.vouch()
             elif not waiting and all(node.is_up and not node.stopping for node in self.nodes):
                 return
             for node in self.nodes:  # one whose stop was cut short by a fault
                 if node.running.number != self.release.number:
                     node.stop_gracefully(0.01)
+
+    def _check_wait(self, leader: _Node) -> None:
+        """A cluster may wait for an operator only if some voter can have answered a call after the leader's state."""
+        raft = leader.member.raft
+        voters = [node.member for node in self._voters()]
+        is_newest = all(each.raft.last_applied <= raft.last_applied for each in voters)
+        is_unknown = len(voters) < len(raft.voters) or any(each.doubt.need is Need.SNAPSHOT for each in voters)
+        if is_newest and not is_unknown:
+            self.fail("the cluster waits for an operator, although its leader has the newest state")
 
     def _settle(self, right: int | None = None) -> int:
         """Waits until all members are ready and equal, and returns their total, which must be `right` if given."""

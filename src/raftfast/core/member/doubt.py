@@ -35,12 +35,15 @@ class Need(IntEnum):
     NOTHING = 0
     TIME = 1
     """It is outvoted, and still saves its state."""
-    SNAPSHOT = 2
-    PERMISSION = 3
+    REPAIR = 2
+    """It is outvoted, and has saved its state."""
+    SNAPSHOT = 3
+    """Its commands have changed, and it may have answered their calls after its state."""
+    PERMISSION = 4
     """Its commands have changed, but it has answered none of their calls after its state."""
 
 
-_GO_ON = Module(DOUBT, 4, b"0")
+_GO_ON = Module(DOUBT, 5, b"0")
 """The leader's permission."""
 
 
@@ -99,7 +102,7 @@ class Doubt:
     def on_saved(self, path: str) -> None:
         """Lets a snapshot replace the outvoted state, which is in this file now."""
         self.backup = path
-        self._tell(Need.SNAPSHOT)
+        self._tell(Need.REPAIR)
 
     def on_installed(self, app: Any) -> None:
         """Ends the doubt, if there is one, because a snapshot has replaced the state."""
@@ -156,24 +159,21 @@ class Doubt:
         """Hands over to a voter with a better state. Goes on if no voter can have answered a call after this state."""
         raft = self._raft
         requests = self._open_requests(now)
-
-        def rank(need: Need, applied: int) -> float:
-            return applied if need is Need.PERMISSION else -1
-
-        ranks = {}
-        able = []
+        own = raft.last_applied if self.need is Need.PERMISSION else -1
+        answered: dict[str, float] = {}  # the index up to which each voter may have answered calls
+        better = []
         for voter in sorted(raft.voters - {self._context.node_id}):
-            ranks[voter] = rank(*requests[voter][:2]) if voter in requests else math.inf
-            if raft.may_lead_next(voter):
-                if leadership.peers[voter].state is not ProgressState.SNAPSHOT:
-                    able.append(voter)
-                else:  # its log ends before this member's state
-                    ranks[voter] = 0
-        own = rank(self.need, raft.last_applied)
-        if own >= 0 and all(0 <= each <= own for each in ranks.values()):
+            request = requests.get(voter)
+            is_live = raft.may_lead_next(voter)
+            if is_live and leadership.peers[voter].state is ProgressState.SNAPSHOT:
+                continue  # its log ends before this member's state
+            answered[voter] = math.inf if request is None or request.need is Need.SNAPSHOT else request.applied
+            if is_live and (request is None or (request.need is Need.PERMISSION and request.applied > own)):
+                better.append(voter)
+        if own >= max(answered.values(), default=0):
             self.end()
-        elif better := [voter for voter in able if ranks[voter] > own]:
-            raft.transfer_to(max(better, key=ranks.__getitem__), now)
+        elif better:
+            raft.transfer_to(max(better, key=answered.__getitem__), now)
 
     def _is_over(self, since: float, now: float) -> bool:
         return now > since + _PATIENCE * self._context.config.node_timeout
