@@ -54,7 +54,7 @@ def inspect(path: str | os.PathLike[str]) -> NodesConf:
         try:
             with open(path, "rb") as file:
                 data = file.read()  # not in parts, because a running node may change the file
-            if not data and ".conf" not in os.path.basename(path):  # only a new node has an empty file
+            if not data and ".conf" not in os.path.basename(path):
                 raise ParseError("the file is empty, so it is no backup")
             return parse(FileParts.of(data))
         except OSError as error:
@@ -83,6 +83,8 @@ def refusal_of(conf: NodesConf) -> str:
 
     Such a file lacks data, or has data that a rewrite would drop. Checked before anything is written.
     """
+    if not conf.nodes:
+        return "it is empty, so the node's data is lost"
     if "currentTerm" not in conf.vars:
         if "currentEpoch" in conf.vars:
             return (
