@@ -16,7 +16,9 @@ cdef enum:
     MIN_ENTRIES = 4
 
 cdef uint64_t ADDRESS_MASK = (<uint64_t>1 << ADDRESS_BITS) - 1
-cdef uint64_t SEED = secrets.randbits(64) | 1  # the hash of an int is known, so users could choose keys that collide
+from secrets import randbits as _randbits
+
+cdef uint64_t SEED = _randbits(64) | 1  # the hash of an int is known, so users could choose keys that collide
 
 
 cdef struct Part:
