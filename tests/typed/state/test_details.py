@@ -14,6 +14,7 @@ from decimal import Decimal
 from enum import Flag, IntEnum, StrEnum
 from functools import cached_property
 from ipaddress import IPv4Address
+from types import MappingProxyType, SimpleNamespace
 from typing import Any, NamedTuple, TypedDict
 
 import attrs
@@ -306,6 +307,12 @@ def test_dict_with_a_wrong_item_keeps_its_odd_keys() -> None:
     assert repr(restored(state).d) == repr(state.d)
 
 
+@pytest.mark.medium
+def test_deep_and_large_wrong_item_is_read() -> None:
+    line = "x = Node(None, ['a' * 999] * 300)\nfor _ in range(98): x = Node(x)\ns.nodes.append(x)"
+    assert len(restored(after(state_with(nodes=list[Node]), line)).nodes) == 1
+
+
 def test_restored_defaultdict_gives_new_values() -> None:
     kind = state_with(items=list[dict[str, dict[str, int]]])
     (items,) = restored(after(kind, "s.items.append(defaultdict(lambda: defaultdict(int)))")).items
@@ -429,6 +436,7 @@ def test_digest_covers_wrong_items_and_attributes() -> None:
             "s.c['k'] = BOARD[0]; s.b.append(x := [1]); s.a = [x, s.c['k']]",
             "s.a[0] is s.b[0] and s.a[1] is not BOARD[0]",
         ),
+        ("s.a = [BOARD[0], [Size.SMALL]]", "s.a[1][0] is Size.SMALL"),
         ("s.c = defaultdict(list, k=[1])", "type(s.c) is dict"),
         ("s.a = [[1]] * 2", "s.a[0] is s.a[1]"),
         ("s.status = 'paid'", "s.status is Status.PAID"),
@@ -452,6 +460,17 @@ def test_record_that_holds_a_constant_stays_shared_on_all_members() -> None:
     for state in (restored(replaying), replaying):
         state.apply(2, kind.run.encode("s.current = s.users[0]; s.current.tags.append('a')"))
         assert (state.users[0].tags, NO_TAGS) == (["a"], [])
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [SimpleNamespace(tags=["a"]), User(tags=["a"]), Model(tags=["a"]), Attrs(["a"]), MappingProxyType({"tags": ["a"]})],
+)
+def test_constant_inside_settings_is_copied(monkeypatch: pytest.MonkeyPatch, settings: Any) -> None:
+    monkeypatch.setitem(globals(), "SETTINGS", settings)
+    tags = "SETTINGS['tags']" if isinstance(settings, MappingProxyType) else "SETTINGS.tags"
+    state = after(state_with(a=list[str]), f"s.a = {tags}; s.a.append('b')")
+    assert (eval(tags), state.a) == (["a"], ["a", "b"])
 
 
 def test_constant_that_is_defined_after_the_first_state_is_copied(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -613,7 +632,18 @@ def test_forged_detail_imports_nothing_and_runs_no_code(detail: Any, is_read: bo
     assert (RAN, Status.NEW.value, "antigravity" in sys.modules) == ([], "new", False)
 
 
-@pytest.mark.parametrize("text", [b"[]", b'{"a":[', b'{"a":["\xff"]}', b'{"a":[],"#":{}}', b'{"a":[],"=":[1]}'])
+@pytest.mark.parametrize(
+    "text",
+    [
+        b'{"a":[],"#":[["item",["a"],0,1],["field",["a"],1]]}',
+        b"[]",
+        b'{"a":[',
+        pytest.param(b'{"#":' + b"[" * 5000, id="deep"),
+        b'{"a":["\xff"]}',
+        b'{"a":[],"#":{}}',
+        b'{"a":[],"=":[1]}',
+    ],
+)
 def test_damaged_text_raises_snapshot_error(text: bytes) -> None:
     with pytest.raises(SnapshotError):
         state_with(a=list[str])().restore([text])

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from enum import Enum
 from itertools import starmap
-from types import FunctionType, ModuleType
+from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any
 
 from raftfast.typed.values import walk
@@ -20,6 +22,10 @@ from raftfast.typed.values.walk_kinds import Kind
 __all__ = ["Constants"]
 
 _LIBRARIES = ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
+
+_HOLDERS = (SimpleNamespace, MappingProxyType, Enum)
+_RECORD_MARKS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "__pydantic_post_init__")
+"""These classes and records are searched too, because a program keeps its settings in them."""
 
 
 class Constants:
@@ -54,19 +60,22 @@ class Constants:
             seen.add(id(value))
             if sizes.get(id(value)) != len(parts):
                 left += [each for each in list(parts) if type(each) not in SCALARS]
-            if not issubclass(type(value), tuple):
+            if not issubclass(type(value), tuple | Enum):
                 self.by_id[id(value)] = value
                 sizes[id(value)] = len(parts)
 
     def _parts_of(self, value: Any) -> Collection[Any] | None:
-        """Returns None unless the value is a container or a record. It runs no code of a subclass."""
+        """Returns None unless the value may hold constants. It runs no code of a subclass."""
         kind = type(value)
         if self._classes.is_hinted(kind) and (record := self._classes.record_of(kind)) is not None:
             return () if hasattr(kind, "__mapper__") else record.adapter.values(value).values()
         if issubclass(kind, dict):
             return dict.values(value)
         base: Any = next((each for each in (list, set, deque, tuple) if issubclass(kind, each)), None)
-        return base and (value if kind is base else list(base.__iter__(value)))
+        if base is not None:
+            return value if kind is base else list(base.__iter__(value))
+        is_record = any(mark in vars(each) for each in kind.__mro__ for mark in _RECORD_MARKS)
+        return gc.get_referents(value) if is_record or issubclass(kind, _HOLDERS) else None
 
     def replace_in(self, outline: walk.Outline, value: Any) -> Any:
         """Puts a copy in place of each mutable constant in a valid value, and returns the value or its copy.

@@ -95,6 +95,8 @@ class DetailReader:
             raise Unreadable(f"has the field {shown(name)}, which this version of the program lacks")
         if kind == "field":
             (description,) = data
+            if name in self.items:
+                raise Malformed("has an item that does not fit")
             if isinstance(self._fields.get(name), DictLike):
                 raise Unreadable(f"has a value in {name} that can't be a LargeDict")
             self._fields[name] = self._built(description, outline)
