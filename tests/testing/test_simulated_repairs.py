@@ -29,6 +29,16 @@ def test_members_end_equal_after_faults(raft_seed: int) -> None:
     Repairs(raft_seed, 3 + 2 * (raft_seed % 2)).run()
 
 
+def test_member_in_doubt_is_repaired_although_its_link_to_the_leader_is_dead() -> None:
+    simulation = Repairs(1, 3, episodes=[])
+    simulation.run(duration=0)
+    leader = simulation.leader()
+    odd = next(node for node in simulation.nodes if node is not leader)
+    odd.ends[odd.member.leader_link.link].swallows = True
+    odd.ledger.total += 1
+    assert simulation.run_until(lambda: odd.ledger.total == leader.ledger.total, 20)
+
+
 def test_run_fails_if_changed_commands_replay_the_log(monkeypatch) -> None:
     monkeypatch.setattr(CodeWatch, "check", lambda self: None)
     with pytest.raises(SimulationFailure, match="another state than the one that was acknowledged"):

@@ -122,8 +122,9 @@ class Doubt:
 
     def _tell(self, need: Need) -> None:
         self.need = need
-        message = Module(DOUBT, int(need), b"%d" % self._raft.last_applied)
-        self._links.send_to(self._raft.leader_id or "", message, self._context.now)
+        # Only the leader's own link has heartbeats, which would show that it has broken in silence.
+        if (info := self._links.inbound.get(self._raft.leader_id or "")) is not None:
+            self._links.send(info, Module(DOUBT, int(need), b"%d" % self._raft.last_applied), self._context.now)
 
     # ------------------------------------------------------------------ in doubt
 
