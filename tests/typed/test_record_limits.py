@@ -332,7 +332,7 @@ def test_estimate_reads_no_more_of_a_larger_value(monkeypatch) -> None:
 def test_manual_has_the_limits_of_the_warning() -> None:
     section = (DOCS / "reference" / "sizes.md").read_text(encoding="utf-8").partition("## How many values")[2]
     rows = re.findall(r"^\| ([\d,]+) \|", section, re.MULTILINE)
-    assert rows == [f"{getattr(sizes, name):,}" for name in LIMITS]
+    assert rows == [f"{getattr(sizes, name):,}" for name in (*LIMITS, "MAX_KEPT_ROWS")]
 
 
 def bank(*, slots: bool) -> Any:
