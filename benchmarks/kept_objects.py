@@ -13,6 +13,7 @@ import dataclasses
 import enum
 import gc
 import logging
+import os
 import subprocess
 import sys
 import time
@@ -27,6 +28,9 @@ from raftfast import LargeDict
 
 RECORDS = 50_000
 COMMANDS = 5000
+
+KEEP_MEMORY = {"MALLOC_TRIM_THRESHOLD_": str(1 << 30), "MALLOC_MMAP_THRESHOLD_": str(1 << 24)}
+"""Otherwise, the layout of the heap decides whether glibc frees pages between rounds. That changes a pause by 40%."""
 
 Job = Callable[[], object]
 
@@ -171,7 +175,8 @@ def serve(name: str) -> None:
 def row(pythons: list[str], name: str, rounds: int) -> str:
     """Each row gets new processes, because an earlier one would scatter its records in memory."""
     pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "encoding": "utf-8"}
-    workers = [subprocess.Popen([python, __file__, "--serve", name], **pipes) for python in pythons]
+    env = os.environ | KEEP_MEMORY
+    workers = [subprocess.Popen([python, __file__, "--serve", name], env=env, **pipes) for python in pythons]
 
     def seconds(worker: Any) -> float:
         print(file=worker.stdin, flush=True)
