@@ -71,8 +71,10 @@ def test_twins_of_the_walk_find_the_same() -> None:
         walk = twin.Walk()
         forms = state._inner.plan.fields
         found = [walk.visit(outline_of(form.shape, twin), (name,), vars(state)[name]) for name, form in forms.items()]
-        with_outlines = [(each[0], id(each[2]), *each[3:]) for each in (*walk.odd, *walk.keyed, *walk.deriving)]
-        return [found, walk.shared, with_outlines, [(*each[:2], id(each[2])) for each in walk.attributes]]
+        with_outlines = [(each[0], id(each[2]), *each[3:]) for each in (*walk.odd, *walk.keyed)]
+        deriving = [([*map(id, records)], places) for records, places in walk.deriving.values()]
+        attributes = [(*each[:2], id(each[2])) for each in walk.attributes]
+        return [found, walk.shared, with_outlines, deriving, attributes, walk.has_objects]
 
     for seed in range(60):
         state = drawn_state(PLAIN, seed, [*ALL, "wrong types"], 25)

@@ -24,8 +24,9 @@ from raftfast.typed.values.derived import LiveRecords
 from raftfast.typed.values.losses import other_attributes, shapes_inside
 from raftfast.typed.values.outlines import attributes_of, outline_of
 from raftfast.typed.values.records import RecordShape
+from raftfast.typed.values.shapes import DictLike
 from raftfast.typed.values.singles import names_of_class
-from raftfast.typed.values.walk_kinds import Kind
+from raftfast.typed.values.walk_kinds import Kind, Path
 
 from .plan import Plan
 
@@ -53,6 +54,7 @@ class KeptRows:
         self._plan = plan
         self._outlines = {name: form.row_format.outline for name, form in plan.large.items()}
         self._records = LiveRecords(plan.derived)
+        self._are_plain = walk.Walk().are_plain
         self.seen = self._records.seen
         """Is true if a command has used a record with attributes that are no fields. `decide` must then follow."""
         self.on_live: dict[str, Callable[[Any, bool], None]] = {}
@@ -78,12 +80,19 @@ class KeptRows:
 
         It also makes kept values live that can be texts again.
         """
-        dicts: dict[str, _RowPages] = {name: fields[name]._pages for name in self._outlines}
-        dicts = {name: pages for name, pages in dicts.items() if pages.keeps_objects}
+        dicts: dict[str, _RowPages] = {}
+        changed: dict[str, set[Any]] = {}
         try:
-            changed = {name: self._with_changed_attributes(name, pages) for name, pages in dicts.items()}
+            for name in self._outlines:
+                if (pages := fields[name]._pages).keeps_objects:
+                    dicts[name], changed[name] = pages, self._with_changed_attributes(name, pages)
         finally:
             self.seen.clear()  # first, because it refers to the values
+        for name, pages in dicts.items():
+            if is_review_due or changed[name] or not self._are_plain(self._outlines[name], pages.live, True):
+                break
+        else:
+            return {}  # the usual command
         kept = {name: self._to_keep(name, pages, changed[name], fields) for name, pages in dicts.items()}
         for name, pages in dicts.items():
             new = sum(not isinstance(pages.row(key), Kept) for key in kept[name])
@@ -144,7 +153,10 @@ class KeptRows:
             found.visit(self._outlines[name], (at,), value)
         parts = self._plan.classes.reachable([live[key] for key in keys])
         wanted = {type(each) for each in parts if id(each) in found.first}
-        for other, form in self._plan.fields.items():
+        for other in sorted(self._plan.fields, key=lambda each: _size_of(fields[each])):
+            if _found_in(found.shared, live).issuperset(keys):
+                return keys
+            form = self._plan.fields[other]
             held = tuple(kind for each in (form.shape, *shapes_inside(form.shape)) for kind in each.kinds)
             if not any(issubclass(each, held) for each in wanted):
                 continue
@@ -155,11 +167,11 @@ class KeptRows:
             for key, value in (pages.kept_values() | pages.live).items():
                 if other != name or key not in live:
                     found.visit(self._outlines[other], (other,), value)
-        owners = {path[0] for pair in found.shared for path in pair}
+        pairs = found.shared.copy()
         for path, value in _beside_the_text(found):
             places = filter(None, map(found.first.get, map(id, self._plan.classes.reachable(value))))
-            owners.update(place[0] for place in places if place[0] != path[0])
-        shared = {key for at, key in enumerate(live) if at in owners}
+            pairs += ((place, place) for place in places if place[0] != path[0])
+        shared = _found_in(pairs, live)
         return [key for key in keys if key in shared]
 
     def _review(self, name: str, pages: _RowPages, count: int) -> None:
@@ -208,6 +220,16 @@ def _cached_names(record: RecordShape) -> list[str]:
     usual, _ = names_of_class(record)
     parts = {name: getattr_static(record.kind, name) for name in (usual or set()) - record.fields.keys()}
     return [name for name, part in parts.items() if name[:2] != "__" and "cached" in type(part).__name__.lower()]
+
+
+def _size_of(field: object) -> int:
+    return len(field) if isinstance(field, dict | list | DictLike) else 0  # type: ignore[arg-type]
+
+
+def _found_in(pairs: list[tuple[Path, Path]], live: dict[Any, Any]) -> set[Any]:
+    """Returns the keys of the live values into which some paths lead. Such a path begins with the value's position."""
+    owners = {path[0] for pair in pairs for path in pair}
+    return {key for at, key in enumerate(live) if at in owners}
 
 
 def _is_row_of(row: object, value: object) -> bool:

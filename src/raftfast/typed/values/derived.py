@@ -12,7 +12,7 @@ from .pieces import codec_of
 from .shapes import ABSENT, Refused
 from .walk_kinds import Path
 
-__all__ = ["Attributes", "Constant", "Derived", "LiveRecords"]
+__all__ = ["Attributes", "Constant", "Derived", "LiveRecords", "has_scalars"]
 
 Attributes: TypeAlias = dict[tuple[Path, str], Any]
 """The descriptions of attributes, by the path of their record and their name."""
@@ -27,6 +27,19 @@ class Constant(NamedTuple):
 def _is_same(first: Any, second: Any) -> bool:
     kind = type(first)
     return kind is type(second) and (first == second if kind in (str, int) else repr(first) == repr(second))
+
+
+def has_scalars(outline: walk.Outline, path: Path, copy: Any, attributes: list[tuple[Path, str, Any, Any]]) -> bool:
+    """Returns whether a copy has exactly these attributes, and all are scalars. Then `Derived.changed` finds none."""
+    found = walk.Walk()
+    found.visit(outline, path, copy)
+    if found.has_objects or len(found.attributes) != len(attributes):
+        return False
+    for at, (place, name, value, _) in enumerate(found.attributes):
+        own = attributes[at]
+        if own[0] != place or own[1] != name or not (own[2] is value or _is_same(own[2], value)):
+            return False
+    return True
 
 
 class Derived:
@@ -86,7 +99,10 @@ class _Before(NamedTuple):
     value: Any
     found: walk.Walk
     by_identity: Attributes
-    """Here, the description of a reference stays the same if the command moves the parts of the value."""
+    """Here, the description of a reference stays the same if the command moves the parts of the value.
+
+    It is empty, as `by_path` is, if all attributes are scalars. They can't change, so `found` has them when needed.
+    """
     by_path: Attributes
     text: bytes
     """Empty, as `by_path` is, if the value was just decoded. Its attributes were then derived from its fields."""
@@ -114,13 +130,13 @@ class LiveRecords:
             text = b"" if is_decoded else codec_of(outline.shape).encode(value, MAX_STORED_DEPTH)
         except Refused:  # then nothing counts as derived
             return
-        by_path = self._derived.of(found, found.first) if text else {}
-        self.seen[id(value)] = _Before(value, found, self._by_identity(found, found), by_path, text)
+        by_identity = self._by_identity(found, found) if found.has_objects else {}
+        by_path = self._derived.of(found, found.first) if text and found.has_objects else {}
+        self.seen[id(value)] = _Before(value, found, by_identity, by_path, text)
 
     def _by_identity(self, found: walk.Walk, before: walk.Walk) -> Attributes:
-        described = {((id(record),), name): value for _, name, value, record in found.attributes}
-        if SCALARS.issuperset(map(type, described.values())):
-            return described
+        if not found.has_objects:
+            return {((id(record),), name): value for _, name, value, record in found.attributes}
         by_path = self._derived.of(found, {each: (each,) for each in before.first})
         return {((id(record),), name): by_path[path, name] for path, name, _, record in found.attributes}
 
@@ -137,6 +153,8 @@ class LiveRecords:
             copy = codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
         except Refused:  # it has no text
             return False
+        if not found.has_objects and has_scalars(outline, (), copy, found.attributes):
+            return False
         changed = self._derived.changed(self._derived.of(found, found.first), outline, (), copy)
         keys = {((id(record),), name) for path, name, _, record in found.attributes if (path, name) in changed}
         if not keys or before is None:
@@ -146,9 +164,11 @@ class LiveRecords:
         if not before.text:
             return False
         copy = codec_of(outline.shape).decode(before.text, MAX_STORED_DEPTH)
-        return any(each is not ABSENT for each in self._derived.changed(before.by_path, outline, (), copy).values())
+        by_path = before.by_path or self._derived.of(before.found, {})
+        return any(each is not ABSENT for each in self._derived.changed(by_path, outline, (), copy).values())
 
     def _set_since(self, before: _Before, found: walk.Walk) -> list[tuple[Path, str]]:
         """Returns the keys of `by_identity` for the attributes that are new or different."""
         now = self._by_identity(found, before.found)
-        return [key for key, each in now.items() if not _is_same(each, before.by_identity.get(key, ABSENT))]
+        then = before.by_identity or self._by_identity(before.found, before.found)
+        return [key for key, each in now.items() if not _is_same(each, then.get(key, ABSENT))]

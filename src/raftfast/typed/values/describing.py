@@ -21,7 +21,7 @@ from .outlines import attributes_of, outline_of, part_of, possible
 from .records import RecordShape
 from .shapes import ABSENT, DictLike, parsed, shown
 from .singles import is_plain_value
-from .walk_kinds import Path
+from .walk_kinds import SCALARS, Path
 
 __all__ = [
     "BASES",
@@ -34,8 +34,6 @@ __all__ = [
     "attributes_of_subclass",
     "base_of",
 ]
-
-SCALARS = frozenset((type(None), bool, int, float, str))
 
 BASES: dict[str, Any] = {
     each.__name__: each for each in (dict, list, tuple, set, frozenset, deque, str, int, float, bytes)

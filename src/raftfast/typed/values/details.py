@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import Enum
-from itertools import chain, groupby
+from itertools import chain, repeat
 from operator import itemgetter
 from typing import Any, TypeAlias
 
 from . import walk
 from .checksums import Checksums, checksum
 from .classes import Classes
-from .derived import Constant, Derived
+from .derived import Constant, Derived, has_scalars
 from .describing import NO_DATA, SCALARS, Describer, Undescribable, attributes_of_subclass, base_of
 from .hints import MAX_STORED_DEPTH
 from .outlines import part_of
@@ -116,14 +116,12 @@ class Details:
         for path, name, value in self._of_subclasses:
             if (description := self._describer.attribute(value)) is not NO_DATA:
                 self._details.append(("attribute", path, name, description))
-        attributes = self._found.attributes
-        if not SCALARS.issuperset(map(type, map(_VALUE, attributes))):
-            for at, (_, _, value, _) in enumerate(attributes):
+        if self._found.has_objects:
+            for at, (_, _, value, _) in enumerate(self._found.attributes):
                 if type(value) not in SCALARS:
                     self._described[at] = self._derived.described(self._describer, value)
-        for outline, run in groupby(self._found.deriving, itemgetter(1)):
-            codec = _list_codec(outline)
-            records = map(_VALUE, run)
+        for outline, (listed, _) in self._found.deriving.items():
+            codec, records = _list_codec(outline), iter(listed)
             while any((drafted := codec.draft(None, records, _DEPTH, PIECE_BYTES))[1:]):
                 draft, count, left = drafted
                 self._deriving += [(codec, draft)] * bool(count)
@@ -152,9 +150,14 @@ class Details:
         described = [self._described.get(at, each[2]) for at, each in enumerate(attributes)]
         lacking: list[tuple[Path, str]] = []
         groups = (codec.decode(b"[%b]" % b"".join(texts), _DEPTH) for codec, texts in self._deriving)
-        for (path, outline, _, start, stop), copy in zip(
-            self._found.deriving, chain.from_iterable(groups), strict=True
-        ):
+        places = chain.from_iterable(
+            zip(repeat(outline), each[::3], each[1::3], each[2::3])
+            for outline, (_, each) in self._found.deriving.items()
+        )
+        for (outline, path, start, stop), copy in zip(places, chain.from_iterable(groups), strict=True):
+            if has_scalars(outline, path, copy, attributes[start:stop]):
+                described[start:stop] = [NO_DATA] * (stop - start)
+                continue
             own = {attributes[at][:2]: described[at] for at in range(start, stop)}
             # Numbers never match: a description that has one must stay, because a later one refers to it.
             changed = self._derived.changed(own, outline, path, copy, step=-1)

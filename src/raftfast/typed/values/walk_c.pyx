@@ -23,6 +23,7 @@ cdef enum:
 
 cdef int MAX_DEPTH = _kinds.MAX_DEPTH
 cdef int SAFE_DEPTH = _kinds.SAFE_DEPTH
+cdef frozenset SCALARS = _kinds.SCALARS
 cdef object ABSENT = _shapes.ABSENT
 cdef object give_way = _kinds.give_way
 cdef object has_usual_zone = _kinds.has_usual_zone
@@ -69,8 +70,9 @@ cdef inline tuple untracked(tuple finding):
 cdef class Walk:
     """Looks once at each part of some values. They must not change meanwhile, and may have any type."""
 
-    cdef readonly dict first
-    cdef readonly list shared, odd, keyed, attributes, deriving
+    cdef readonly dict first, deriving
+    cdef readonly list shared, odd, keyed, attributes
+    cdef readonly bint has_objects
     cdef dict ranges
     cdef list copies
     cdef bint is_unchecked, is_busy
@@ -87,8 +89,9 @@ cdef class Walk:
         self.reset()
 
     cdef int reset(self) except -1:
-        self.first = {}
-        self.shared, self.odd, self.keyed, self.attributes, self.deriving, self.copies = [], [], [], [], [], []
+        self.first, self.deriving = {}, {}
+        self.shared, self.odd, self.keyed, self.attributes, self.copies = [], [], [], [], []
+        self.has_objects = False
         return 0
 
     cdef inline int begin(self, tuple path) except -1:
@@ -124,13 +127,13 @@ cdef class Walk:
         finally:
             self.is_busy = False
 
-    def are_plain(self, Outline outline not None, dict items not None):
-        """Returns whether a walk of the values of a dict finds nothing at all. Remembers nothing."""
+    def are_plain(self, Outline outline not None, dict items not None, bint ignores_attributes=False):
+        """Returns whether a walk of the values of a dict finds nothing. Remembers nothing."""
         self.begin(NO_STEPS)
         try:
             for value in items.values():
                 self.look_at(outline, value, NULL, 0)
-            return not (self.first or self.has_findings())
+            return not (self.first or self.odd or self.keyed or (self.attributes and not ignores_attributes))
         finally:
             self.forget()
 
@@ -356,35 +359,40 @@ cdef class Walk:
     cdef bint look_into_record(self, Outline outline, record) except -1:
         cdef Py_ssize_t at, start = len(self.attributes)
         cdef bint found = outline.is_mutable
+        cdef dict own = fuller_dict(record, outline.count)
         self.in_deriving += outline.derives
         for at in range(len(outline.parts)):
             name = outline.names[at]
-            item = getattr(record, outline.reads[at], ABSENT)
+            item = read_field(record, own, outline.reads[at])
             found |= self.look_at(<Outline?>outline.parts[at], item, <PyObject*>name, 0)
         if not (self.in_key and self.in_deriving):
-            self.note_attributes(outline, record)
+            self.note_attributes(outline, record, own)
         self.in_deriving -= outline.derives
         if outline.derives and not self.in_deriving and len(self.attributes) > start:
             last = <tuple>self.attributes[len(self.attributes) - 1]
             path = last[0] if len(<tuple>last[0]) == len(self.start) + self.depth else self.path()
-            self.deriving.append(untracked((path, outline, record, start, len(self.attributes))))
+            records, places = <tuple?>(self.deriving.get(outline) or self.deriving.setdefault(outline, ([], [])))
+            (<list?>records).append(record)
+            (<list?>places).extend([path, start, len(self.attributes)])
         return found
 
-    cdef inline int note_attributes(self, Outline outline, record) except -1:
+    cdef inline int note_attributes(self, Outline outline, record, dict own) except -1:
         cdef Py_ssize_t at, start = len(self.attributes)
         if outline.attributes is not None:
             for name, value in (<dict?>outline.attributes(record)).items():
                 self.attributes.append(untracked((self.path(), name, value, record)))
-        elif outline.usual is not None and not has_only_fields(record, outline.count):
+                self.has_objects |= type(value) not in SCALARS
+        elif outline.usual is not None and (outline.count < 0 or own is not None):
             path = None
             at = 0
-            for name, value in (<dict?>record.__dict__).items():
+            for name, value in (<dict?>record.__dict__ if own is None else own).items():
                 if at < len(outline.reads) and name is outline.reads[at]:
                     at += 1
                 elif is_public(name, outline.usual):
                     if path is None:
                         path = self.path()
                     self.attributes.append(untracked((path, name, value, record)))
+                    self.has_objects |= type(value) not in SCALARS
             if len(self.attributes) > start + 1:
                 self.attributes[start:] = sorted(self.attributes[start:])
         return 0

@@ -7,7 +7,7 @@ from enum import IntEnum
 from typing import Any, TypeAlias
 from zoneinfo import ZoneInfo
 
-__all__ = ["MAX_DEPTH", "SAFE_DEPTH", "Kind", "Path", "Ranges", "give_way", "has_usual_zone"]
+__all__ = ["MAX_DEPTH", "SAFE_DEPTH", "SCALARS", "Kind", "Path", "Ranges", "give_way", "has_usual_zone"]
 
 Path: TypeAlias = tuple[Any, ...]
 """The steps to a value: the name of a field, an index, or a key. A key that is no `str` or `int` is `(position,)`."""
@@ -17,6 +17,8 @@ Ranges: TypeAlias = dict[int, tuple[Any, Any, list[tuple[int, int, int]]]]
 
 Each range has a start, a stop, and the number of items in front of it that the text leaves out.
 """
+
+SCALARS = frozenset((type(None), bool, int, float, str))
 
 MAX_DEPTH = 130
 """No deeper value can be written."""

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any, final
 
 from .shapes import ABSENT, DictLike
-from .walk_kinds import MAX_DEPTH, SAFE_DEPTH, Kind, Path, Ranges, has_usual_zone
+from .walk_kinds import MAX_DEPTH, SAFE_DEPTH, SCALARS, Kind, Path, Ranges, has_usual_zone
 
 __all__ = ["Outline", "Walk"]
 
@@ -76,8 +76,13 @@ class Walk:
         """The dicts and sets with a key or member that is odd, has further attributes, or has a mutable part."""
         self.attributes: list[tuple[Path, str, Any, Any]] = []
         """The attributes that are no fields, each with its name, its value and its record."""
-        self.deriving: list[tuple[Path, Outline, Any, int, int]] = []
-        """The outermost records with code of their own that have such attributes, with their slice of `attributes`."""
+        self.has_objects = False
+        """False if all their values are scalars."""
+        self.deriving: dict[Outline, tuple[list[Any], list[Any]]] = {}
+        """The outermost records with code of their own that have such attributes.
+
+        The second list has three items for each: its path, and the start and the stop of its slice of `attributes`.
+        """
         self._is_unchecked = False
         """Whether only writing can tell that all values are valid."""
 
@@ -91,12 +96,12 @@ class Walk:
         self._path = list(path[:-1])
         return self._look_at_all([(path[-1], outline, items[key])])
 
-    def are_plain(self, outline: Outline, items: dict[Any, Any]) -> bool:
-        """Returns whether a walk of the values of a dict finds nothing at all. Remembers nothing."""
+    def are_plain(self, outline: Outline, items: dict[Any, Any], ignores_attributes: bool = False) -> bool:
+        """Returns whether a walk of the values of a dict finds nothing. Remembers nothing."""
         self._path = []
         try:
             self._look_at_all([(0, outline, value) for value in items.values()])
-            return not (self.first or self.odd or self.keyed or self.attributes)
+            return not (self.first or self.odd or self.keyed or (self.attributes and not ignores_attributes))
         finally:
             self._forget()
 
@@ -223,9 +228,12 @@ class Walk:
         if not (self._in_key and self._in_deriving):
             for name, value in _attributes(outline, record):
                 self.attributes.append((tuple(self._path), name, value, record))
+                self.has_objects |= type(value) not in SCALARS
         self._in_deriving -= outline.derives
         if outline.derives and not self._in_deriving and len(self.attributes) > start:
-            self.deriving.append((tuple(self._path), outline, record, start, len(self.attributes)))
+            records, places = self.deriving.setdefault(outline, ([], []))
+            records.append(record)
+            places += tuple(self._path), start, len(self.attributes)
         return found or outline.is_mutable
 
 

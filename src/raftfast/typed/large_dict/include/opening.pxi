@@ -32,7 +32,7 @@ cdef class Opening:
         inner = state._inner
         cdef dict names = inner.plan.large, fields = state.__dict__, kept = None
         cdef Py_ssize_t count = 0, size = 0
-        cdef bint is_due = False, is_in_doubt = False
+        cdef bint is_due = False, is_in_doubt = bool(inner.kept_rows.seen)
         cdef Rows rows
         self.runs += 1
         try:
@@ -40,7 +40,7 @@ cdef class Opening:
                 rows = <Rows?>fields[name]._pages
                 is_due = is_due or (self.runs % REVIEW_RUNS == 0 and len(rows.kept_pages) != 0)
                 is_in_doubt = is_in_doubt or Rows.is_in_doubt(rows)
-            if is_due or is_in_doubt or inner.kept_rows.seen:
+            if is_due or is_in_doubt:
                 kept = inner.kept_rows.decide(fields, is_due)
         finally:
             for name in names:

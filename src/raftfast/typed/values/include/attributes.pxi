@@ -3,7 +3,7 @@
 # Asking for `__dict__` would create it, and slow down each later access to the record. The call by which the garbage
 # collector finds the references of an object gives its class, and either that dict or the values of its attributes.
 
-from cpython.dict cimport PyDict_Next
+from cpython.dict cimport PyDict_GetItemWithError, PyDict_Next
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE
 
 cdef extern from "Python.h":
@@ -30,10 +30,18 @@ cdef inline bint is_public(object name, frozenset usual) except -1:
     return name not in usual
 
 
-cdef inline bint has_only_fields(object record, Py_ssize_t count) except -1:
-    """Returns False if it can't tell. `count` comes from `names_of_class`."""
+cdef inline dict fuller_dict(object record, Py_ssize_t count):
+    """Returns the `__dict__`, or None if it has only fields. Also None if `count`, from `names_of_class`, is -1."""
     cdef References references = References(0, False)
     if count < 0:
-        return False
+        return None
     Py_TYPE(record).tp_traverse(<PyObject*>record, count_reference, &references)
-    return references.count == count + 1 and not (count == 1 and references.has_dict)
+    if references.count == count + 1 and not (count == 1 and references.has_dict):
+        return None
+    return <dict?>record.__dict__
+
+
+cdef inline object read_field(object record, dict own, object name):
+    """`own` comes from `fuller_dict`. It is faster than `getattr`."""
+    cdef PyObject* value = NULL if own is None else PyDict_GetItemWithError(own, name)
+    return getattr(record, name, ABSENT) if value == NULL else <object>value
