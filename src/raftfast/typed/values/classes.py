@@ -108,6 +108,7 @@ class Classes:
                 kind for kind in _family(base) if vars(type)["__name__"].__get__(kind) == last
             ]
             exact = [kind for kind in found if name_of(kind) == name]
+            exact.sort(key=self._hinted.__contains__)  # a function that is called twice defines two of one name
             self._named[base, name] = (exact or found)[-1] if exact or len(set(map(name_of, found))) == 1 else None
         if self._named[base, name] is None:
             raise Unreadable(f"has a value of the class {shown(name)}, which this program has not defined")
