@@ -49,18 +49,17 @@ RUNS = {
 }
 
 
-@pytest.mark.parametrize(
-    "seeds", [pytest.param(12, marks=pytest.mark.medium), pytest.param(300, marks=pytest.mark.slow)]
-)
+@pytest.mark.medium
+@pytest.mark.raft_seeds(1)
 @pytest.mark.parametrize("piece_bytes", [150, capture.PIECE_BYTES])
 @pytest.mark.parametrize("name", RUNS)
 def test_members_give_what_plain_python_gives(
-    monkeypatch: pytest.MonkeyPatch, name: str, piece_bytes: int, seeds: int
+    monkeypatch: pytest.MonkeyPatch, name: str, piece_bytes: int, raft_seed: int
 ) -> None:
     """With small pieces, the fields go through drafts, as those of a large state do."""
     monkeypatch.setattr(capture, "PIECE_BYTES", piece_bytes)
     kind, kinds, is_python = RUNS[name]
-    for seed in range(seeds):
+    for seed in range(12 * raft_seed, 12 * raft_seed + 12):
         run(kind, kinds, seed, is_python=is_python)
 
 
