@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from client_cluster import site, until
-from raftfast import Config, Node, Rejected, StorageError, cli
+from raftfast import Config, Node, RaftError, Rejected, StorageError, cli
 from raftfast.core.member import Need
+from raftfast.runtime.snapshots.compaction import Compaction
 from raftfast.testing import Cluster
 from written_releases import Releases
 
@@ -241,3 +244,39 @@ async def test_repairs_under_the_previous_release_do_not_stop_the_next_one(shops
         await until(lambda: odd.failure or counted([odd], "states_repaired"))
         assert odd.failure is None
         assert odd.state.balance == sound.state.balance == 101
+
+
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("caller", ["client", "follower"])
+async def test_last_snapshot_has_all_answered_calls(shops, tmp_path, monkeypatch, caller: str) -> None:
+    write = Compaction._write_state
+    size = 1 if caller == "client" else 3
+    async with site(tmp_path, size, settings={"node_timeout": 4.0}, each=lambda: {"state": shops["first"]()}) as made:
+        member = next(node for node in made.members if size == 1 or not node.is_leader)
+        node = await made.client(state=shops["first"]()) if caller == "client" else member
+        await node.state.pay(100)
+        answered = [100]
+
+        async def pay() -> None:
+            with suppress(RaftError):
+                while True:
+                    await node.state.pay(100)
+                    answered.append(100)
+
+        paying = asyncio.create_task(pay())
+        await until(lambda: len(answered) > 3, pause=0)
+        monkeypatch.setattr(Compaction, "_write_state", lambda *args: time.sleep(0.2) or write(*args))
+        if caller == "follower":  # its last answer is late
+            inner = member._member()
+            inner.begin_pause(inner.now)
+            asyncio.get_running_loop().call_later(0.05, lambda: inner.end_pause(inner.now))
+        await member.close()
+        paid = sum(answered)
+        paying.cancel()
+        await asyncio.gather(*(each.abort() for each in made.nodes))
+        state = shops["changed"]()
+        starting = asyncio.create_task(made.server(made.members.index(member), state=state))  # it may lack a quorum
+        await until(lambda: vars(state)["balance"])
+        starting.cancel()
+        await asyncio.wait([starting])
+        assert vars(state)["balance"] - paid in (0, 99, 100)  # one call may have got no answer

@@ -20,6 +20,7 @@ from raftfast.hot import batch
 from raftfast.runtime import procedures
 from raftfast.runtime.driver import Driver
 from raftfast.runtime.procedures import Procedure
+from raftfast.runtime.ready import serves_calls
 from raftfast.runtime.snapshots.compaction import Reason
 from raftfast.version import since
 
@@ -166,6 +167,26 @@ class CodeWatch:
             self._write_if_due()
             while self._is_writing and not self._member.closed:
                 yield
+
+    def finish_answers(self) -> Procedure[None]:
+        """Lets the snapshot of `end` have all calls that this member and its clients answer. It must take no new call.
+
+        Clients wait for half a node timeout at most, so that a large state costs them no call.
+        """
+        driver = self._driver
+        member = self._member
+        raft = member.raft
+        if not self._code.text or raft.doubt or driver.compaction.is_over:
+            return
+        deadline = driver.world.clock() + member.config.node_timeout / 2
+        driver.feeds.send_to_all(driver.world.clock())
+        driver.feeds.hold(deadline)
+        sent = raft.commit_index
+        calls = list(member.proposals.pending)
+        while driver.world.clock() < deadline and not member.closed:
+            if raft.last_applied >= sent and not (serves_calls(member) and any(call.is_open for call in calls)):
+                return
+            yield
 
     def end(self) -> Procedure[None]:
         """Does `procedures.end`, and records that if the stored state has what this run and a killed one answered."""
