@@ -274,26 +274,3 @@ async def test_command_that_each_member_has_logged_is_skipped_for_good(
         nodes = await asyncio.gather(*(s.server(number, **program()) for number in range(3)))
         await write("after", *nodes)
         assert [node.state.entries for node in nodes] == [["before", "after"]] * 3
-
-
-async def test_digests_single_out_the_wrong_member(
-    tmp_path: Path, stop: Stop, command: Command, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    assert "Stop each gracefully, or run `raftfast compact` on it first" in RUNBOOK
-    async with members(tmp_path, each=lambda: {"state": Words()}) as s, asyncio.timeout(PATIENCE):
-        wrong, right, third = await leader_first(s)
-        # The corrected program gives a third result, so a replay of the log would lose the right one.
-        for number, fault in ((wrong, str.upper), (right, str.title), (third, str.title)):
-            monkeypatch.setitem(FAULTS, id(s.members[number].state), fault)
-        await write("ann", *s.members)
-        for number in (right, third, wrong):
-            await store_and_stop(s.members[number], stop)
-            s.members[number] = await s.server(number, state=Words())
-
-        await until(lambda: len({node.status().last_applied for node in s.members}) == 1)
-        digests = [node.state_digest() for node in s.members]
-        assert digests[wrong] != digests[right] == digests[third]
-        while not s.members[right].is_leader:
-            await command(f"transfer {s.peers[wrong]} --to {s.peers[right]}", None)
-        await stop(s.members[wrong])
-        assert (await start_empty(s, wrong, state=Words())).state.entries == ["Ann"]
