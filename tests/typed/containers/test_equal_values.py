@@ -75,12 +75,21 @@ def test_equal_values_are_one(node, request, monkeypatch, kind, first, equal, ot
     with monkeypatch.context() as patch:
         patch.setattr(since, "EQUAL_KEYS", since.EQUAL_KEYS + is_old)
         assert values.add(first)
-        assert not values.add(equal)
+        assert not values.add(first)
+        assert values.has(equal)
     assert (equal in values, values.has(equal), values.add(equal)) == (True, True, False)
     assert repr(list(values)) == repr([first]) or kind == frozenset[float]
     assert (other in values, values.has(other), values.add(other)) == (False, False, True)
     assert values.discard(equal)
     assert list(values) == [other]
+
+
+def test_below_level_5_each_form_is_added_for_members_that_compare_texts(node, request, monkeypatch) -> None:
+    monkeypatch.setattr(since, "EQUAL_KEYS", since.EQUAL_KEYS + 1)
+    values = node.set(request.node.name, Any)
+    assert [values.add(each) for each in (1, 1.0, 1.0, 1)] == [True, True, False, False]
+    assert values.discard(1)
+    assert not values
 
 
 @pytest.mark.parametrize(
