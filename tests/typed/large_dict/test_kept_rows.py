@@ -438,3 +438,18 @@ def test_large_kept_row_is_not_written_on_the_event_loop() -> None:
     shop = shop_after("d[a] = d[b] = Order(list(range(10_000)))")
     with pytest.raises(TooLarge):
         shop._inner.plan.large["orders"].encode(shop.orders, 1000)
+
+
+def test_value_that_a_test_holds_is_no_part_of_a_state_without_a_node_after_a_command() -> None:
+    class Lists(State):
+        lists: LargeDict[str, list[int]]
+
+        @command
+        def add(self, n: int) -> None:
+            self.lists["a"].append(n)
+
+    state = Lists(lists={"a": []})
+    held = state.lists["a"]
+    Lists.add(state, 1)
+    held.append(2)
+    assert state.lists["a"] == [1]

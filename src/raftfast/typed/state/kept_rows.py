@@ -134,7 +134,8 @@ class KeptRows:
         if not doubtful or doubtful.isdisjoint(held_parts(pages.live, key, known, pages.row_format.opened)):
             return _Verdict.TEXT
         is_stale = has_attributes and self._plan.derived.changed_in(self._outlines[name], pages.live[key])[1]
-        can_be_told = is_converted or is_stale or self._has_cache(pages.live[key])
+        # Without a node, a test gets the values themselves, and may still hold one.
+        can_be_told = pages.is_detached or is_converted or is_stale or self._has_cache(pages.live[key])
         return _Verdict.OBJECT_IF_SHARED if can_be_told else _Verdict.OBJECT
 
     def _has_cache(self, value: Any) -> bool:
