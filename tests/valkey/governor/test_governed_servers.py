@@ -20,6 +20,23 @@ from raftfast.cli import run
 pytestmark = pytest.mark.processes
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _disconnect_clients() -> Iterator[None]:
+    """Closes what the clients leave open. The collector may find a socket before its owner, and would warn of it."""
+    connections = []
+    with pytest.MonkeyPatch.context() as patch:
+        for kind in (redis.connection.AbstractConnection, valkey.connection.AbstractConnection):
+
+            def noting(self, *args, init=kind.__init__, **kwargs) -> None:
+                init(self, *args, **kwargs)
+                connections.append(self)
+
+            patch.setattr(kind, "__init__", noting)
+        yield
+    for each in connections:
+        each.disconnect()
+
+
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealGroup]:
     with RealGroup(tmp_path_factory.mktemp("three")) as made:
