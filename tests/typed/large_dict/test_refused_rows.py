@@ -59,11 +59,12 @@ def bank(*, checks_in: str) -> State:
     return Bank()
 
 
-@pytest.mark.parametrize(("corrected", "debts_of_bob"), [("command", [0, 0, 0]), ("nowhere", [0, 500, 500])])
+@pytest.mark.usefixtures("quick_comparisons")
+@pytest.mark.parametrize(("corrected", "debt_of_bob"), [("command", 0), ("nowhere", 500)])
 async def test_members_that_a_setter_has_stopped_start_without_its_check(
-    corrected: str, debts_of_bob: list[int], caplog: pytest.LogCaptureFixture
+    corrected: str, debt_of_bob: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """If the check is only deleted, a command that it once refused succeeds on the members that apply it again."""
+    """If the check is only deleted, a refused command succeeds on the members that apply it again, and they outvote."""
     checks_in = "setter"
     async with Cluster(3, state=lambda: bank(checks_in=checks_in)) as cluster:
         state = (await cluster.leader()).state
@@ -90,7 +91,7 @@ async def test_members_that_a_setter_has_stopped_start_without_its_check(
         await cluster.wait_until(lambda: all(node.ready for node in nodes))
         await asyncio.gather(*(node.barrier() for node in nodes))
         assert [node.state.accounts["ann"].debt for node in nodes] == [5, 5, 5]
-        assert [node.state.accounts["bob"].debt for node in nodes] == debts_of_bob
+        await cluster.wait_until(lambda: all(node.state.accounts["bob"].debt == debt_of_bob for node in nodes))
 
 
 async def test_member_starts_again_once_store_as_decodes_its_values(tmp_path: Path) -> None:

@@ -64,16 +64,15 @@ async def test_waiters_of_a_closed_node_do_not_hold_up_a_lock(tmp_path: Path) ->
         assert list(node._machine.access().tables.table("lock:x")) == [lease._key]
 
 
-@pytest.mark.parametrize(("prefix", "least"), [("", 10), ("4999", 3)])
+@pytest.mark.parametrize(("prefix", "least"), [("", 10), ("19999", 3)])
 async def test_watch_lets_other_tasks_run_while_it_reads_existing_keys(tmp_path: Path, prefix: str, least: int) -> None:
     async with Node(tmp_path, bus_port=0) as node:
         numbers = node.dict("numbers", int)
-        async with numbers.transaction() as t:
-            t.update({str(number): number for number in range(5000)})
+        await numbers.set_many({str(number): number for number in range(20_000)})
 
         async def watch() -> None:
             async for change in numbers.watch(prefix):
-                if change.value == 4999:
+                if change.value == 19_999:
                     return
 
         watching = asyncio.create_task(watch())
