@@ -174,7 +174,7 @@ class Service:
         for process in self.processes:
             assert not process.ask("migrate")
             assert not process.ask("is_lock_free")
-            assert not any(process.ask("add_equal_amounts")) or process.status()["level"] < 5
+            assert process.status()["level"] < 5 or not any(process.ask("add_equal_amounts"))
             assert "different states" not in process.log.read_text()
             process.ask("resume")
         assert list(self.folder.glob("data-*/differed-*")) == []
