@@ -27,7 +27,7 @@ class _Run(Protocol):
 
 
 class ForkedChild:
-    """What the run of a forked child has inherited. `refusal` says why the node can't run there, or is empty."""
+    """The data that a forked child inherits. `refusal` says why the node can't run there, or is empty."""
 
     def __init__(self, parent: Engine, machine: Machine, refusal: str) -> None:
         self.parent = parent

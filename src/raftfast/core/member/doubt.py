@@ -30,7 +30,7 @@ _MAX_DIGITS = 20
 
 
 class Need(IntEnum):
-    """What a member tells its leader at each heartbeat while it is in doubt, and once afterwards."""
+    """The need of a member in doubt. It sends this to its leader at each heartbeat, and once after the doubt ends."""
 
     NOTHING = 0
     TIME = 1

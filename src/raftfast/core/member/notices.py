@@ -1,4 +1,4 @@
-"""What members tell each other unasked, so that each judges a slow link, a lag or a missing link correctly.
+"""Sends and handles notices, by which members tell each other of a slow link, a lag or a missing link.
 
 A notice is a MODULE message, or a message about reads with the number `NO_READ`. Valkey's nodes get none.
 """

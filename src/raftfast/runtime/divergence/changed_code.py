@@ -33,7 +33,7 @@ _QUIET_BYTES_PER_SECOND = 10_000
 
 
 class CodeRecord(NamedTuple):
-    """What a member has recorded of the commands with which it has applied its log."""
+    """The stored record of the commands with which a member has applied its log."""
 
     code: str
     """`Code.text`."""

@@ -59,7 +59,7 @@ class Digests:
         machine = driver.member.state_machine
         size = machine.snapshot_bytes() if isinstance(machine, StateMachine) else None
         self.seconds = (size or 0) / _BYTES_PER_SECOND
-        """What the last digest has cost: its CPU time, and the time for which calls have waited."""
+        """The cost of the last digest: its CPU time, and the time for which calls have waited."""
         self.ended_at = driver.world.clock()
         self.unmatched_program = ""
         """The `Digest.program` under which this process writes equal states otherwise than its leader."""

@@ -1,4 +1,4 @@
-"""What this package needs to know of a state machine's commands, and the files that it keeps."""
+"""The interfaces through which this package reaches a state machine's commands, and its own files."""
 
 from __future__ import annotations
 

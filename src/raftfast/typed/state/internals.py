@@ -51,7 +51,7 @@ _R_co = TypeVar("_R_co", covariant=True)
 
 
 class _Command(Protocol):
-    """What a call needs of `Command`, whose module imports this one."""
+    """The part of `Command` that a call uses. That class can't be imported, because its module imports this one."""
 
     verb: bytes
 

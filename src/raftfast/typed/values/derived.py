@@ -111,8 +111,8 @@ class _Before(NamedTuple):
 class LiveRecords:
     """Watches the values that one command takes from a `LargeDict`, or puts there.
 
-    A row is read anew for each command, so a derived attribute follows the fields. That ends once a command changes
-    the attribute itself.
+    Each command decodes a row again, which computes its derived attributes again. That ends once a command changes
+    such an attribute itself.
     """
 
     def __init__(self, derived: Derived) -> None:

@@ -47,7 +47,7 @@ class Details:
         self._details: list[Detail] = []
         self._checksums = Checksums(classes)
         self._compared: list[Any] = []
-        """What digests cover of the details."""
+        """The part of the details that digests cover."""
         self._of_subclasses: list[tuple[Path, str, Any]] = []
         self._described: dict[int, Any] = {}
         """By its number in the walk, the description of each attribute that does not describe itself."""

@@ -69,7 +69,7 @@ class _Mark(NamedTuple):
 
 
 class Downtime:
-    """What a leader, a writer and a reader each do about it. For the event loop only."""
+    """Counts downtime on the leader, and makes writers and readers wait for that. For the event loop only."""
 
     def __init__(self, tables: Tables, ages: Ages) -> None:
         self._tables = tables
@@ -90,7 +90,7 @@ class Downtime:
         """Whether this member has run in a swept cluster, so that its own clock has counted the lifetimes since."""
         self._marked_term = 0
         self._downtime: float | None = None
-        """What the first mark of that term has added, until the lifetimes are shortened by it."""
+        """The seconds of downtime that this term's first mark has added, until the lifetimes are shortened by them."""
         self._tables.listen(_TABLE, lambda: self._on_change(facts), facts.closing)
         facts.closing.add_done_callback(lambda _: self._wake())
         for what, step in (("record the age of keys", self._keep), ("remove overdue keys", self._sweep)):

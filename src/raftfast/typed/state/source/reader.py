@@ -46,7 +46,7 @@ def _is_constant(value: object) -> bool:
 
 
 class Sources:
-    """What the commands of one `State` class have in common. `hints` has the types of its fields."""
+    """The data that is shared in reading all commands of one `State` class. `hints` has the types of its fields."""
 
     def __init__(self, state: type, hints: Mapping[str, Any], command_class: type) -> None:
         self.state = state
@@ -78,7 +78,10 @@ class Sources:
 
 
 class Source:
-    """What one method of a `State` reaches. The constructor never raises."""
+    """The source of one method of a `State`, and of the code that it uses.
+
+    The constructor never raises. After an error, the rest of that source stays unread and unchecked.
+    """
 
     def __init__(self, sources: Sources, method: Callable[..., Any]) -> None:
         self.parts: dict[str, int] = {}
