@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from raftfast.core.member import Phase
-from raftfast.core.membership.steps import Trigger
 from raftfast.core.metadata.entries import NodeForget, NodeJoin
 from raftfast.core.metadata.state import VerdictKind
 from raftfast.hot import nodesconf
@@ -83,33 +82,33 @@ def hears_no_leader(host: Host) -> None:
 
 
 EVENTS = {
-    Trigger.MEET: comes(Meet("singleton")),
-    Trigger.ADD_ME: comes(AddMe()),
-    Trigger.WELCOME: comes(Welcome()),
-    Trigger.NAMED: is_named,
-    Trigger.FORGET: forgets_itself,
-    Trigger.REMOVED: is_told_that_it_was_forgotten,
-    Trigger.SILENCE: hears_no_leader,
+    "meet": comes(Meet("singleton")),
+    "add_me": comes(AddMe()),
+    "welcome": comes(Welcome()),
+    "named": is_named,
+    "forget": forgets_itself,
+    "removed": is_told_that_it_was_forgotten,
+    "silence": hears_no_leader,
 }
 
 # A free node, and one that joins, are not in their own log: REMOVED may be older than their join. A founder waits for
 # the others as long as necessary.
 AFTER = {
-    # in the phase: free      founding  joining  alone      member     forgotten
-    Trigger.MEET: "free       founding  joining  joining    member     forgotten",
-    Trigger.ADD_ME: "free     founding  joining  alone      member     forgotten",
-    Trigger.WELCOME: "free    founding  joining  joining    member     forgotten",
-    Trigger.NAMED: "member    member    member   member     member     forgotten",
-    Trigger.FORGET: "free     founding  joining  forgotten  forgotten  forgotten",
-    Trigger.REMOVED: "free    free      joining  forgotten  forgotten  forgotten",
-    Trigger.SILENCE: "free    founding  alone    alone      member     forgotten",
+    # phase: free       founding  joining  alone      member     forgotten
+    "meet": "free       founding  joining  joining    member     forgotten",
+    "add_me": "free     founding  joining  alone      member     forgotten",
+    "welcome": "free    founding  joining  joining    member     forgotten",
+    "named": "member    member    member   member     member     forgotten",
+    "forget": "free     founding  joining  forgotten  forgotten  forgotten",
+    "removed": "free    free      joining  forgotten  forgotten  forgotten",
+    "silence": "free    founding  alone    alone      member     forgotten",
 }
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("phase", Phase, ids=lambda phase: phase.value)
-@pytest.mark.parametrize("trigger", Trigger, ids=lambda trigger: trigger.name.lower())
-def test_each_event_in_each_phase(trigger: Trigger, phase: Phase) -> None:
+@pytest.mark.parametrize("trigger", EVENTS)
+def test_each_event_in_each_phase(trigger: str, phase: Phase) -> None:
     host = node_in(phase)
     EVENTS[trigger](host)
     assert host.member.phase.value == AFTER[trigger].split()[list(Phase).index(phase)]
