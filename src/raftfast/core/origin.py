@@ -1,7 +1,4 @@
-"""The initial state of a node: its identity, and the content of its file (PROTOCOL 8).
-
-This file converts values. The file itself was already read.
-"""
+"""The initial state of a node: its identity, and the content of its file, which was already read (PROTOCOL 8)."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from raftfast.version import since
 
 from .consensus import Standing
 from .metadata.entries import NodeInfo, NodeJoin, parse_entry
-from .metadata.members import canonical_address
+from .metadata.members import ClusterMember, bits_of, canonical_address, record_of
 from .metadata.state import ClusterState
 
 __all__ = ["Identity", "Origin", "PeerNames", "place_of"]
@@ -70,18 +67,8 @@ class Identity:
 
     def record(self, slots: tuple[tuple[int, int], ...], *, learner: bool) -> NodeRecord:
         """Returns the node's own line, for use if the state does not have the node."""
-        flags = ("myself", "master", "learner") if learner else ("myself", "master")
-        address = self.announced
-        return NodeRecord(
-            id=self.node_id,
-            ip=address.ip,
-            port=address.port,
-            cport=address.cport,
-            hostname=address.hostname,
-            aux=dict(address.aux),
-            flags=flags,
-            slots=slots,
-        )
+        member = ClusterMember(self.node_id, self.address, self.shard_id, voter=not learner, slot_bits=bits_of(slots))
+        return record_of(member, 0, myself=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,9 +94,8 @@ class Origin:
     @classmethod
     def fresh(cls, identity: Identity, slots: tuple[tuple[int, int], ...] = ()) -> Origin:
         """Returns the origin of a node that has no log yet and will own these slots."""
-        standing = Standing.JOINER
-        hard_state = HardState(0, None)
-        return cls(identity, standing, ClusterState(), hard_state, 0, 0, None, claimed_slots=slots, is_fresh=True)
+        no_term = HardState(0, None)
+        return cls(identity, Standing.JOINER, ClusterState(), no_term, 0, 0, None, claimed_slots=slots, is_fresh=True)
 
     @classmethod
     def of_file(cls, conf: NodesConf, address: Address) -> Origin:

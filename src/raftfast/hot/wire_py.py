@@ -10,7 +10,7 @@ Change `wire_c` together with this module: both have the same surface, and refus
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, NoReturn, final
 
 from raftfast.config import BUS_PORT_OFFSET as _BUS_PORT_OFFSET
@@ -131,8 +131,8 @@ def _read_number(token: bytes) -> int | None:
     return number if number <= _MAX_U64 else None
 
 
-def _write_number(value: object) -> bytes | None:
-    return b"%d" % value if type(value) is int and 0 <= value <= _MAX_U64 else None
+def _int_writer(least: int, most: int, form: bytes = b"%d") -> Callable[[Any], bytes | None]:
+    return lambda value: form % value if type(value) is int and least <= value <= most else None
 
 
 def _read_signed(token: bytes) -> int | None:
@@ -143,21 +143,9 @@ def _read_signed(token: bytes) -> int | None:
     return -number if minus else number
 
 
-def _write_signed(value: object) -> bytes | None:
-    return b"%d" % value if type(value) is int and -(1 << 63) <= value < 1 << 63 else None
-
-
 def _read_byte(token: bytes) -> int | None:
     number = _read_number(token)
     return number if number is not None and number <= 255 else None
-
-
-def _write_byte(value: object) -> bytes | None:
-    return b"%d" % value if type(value) is int and 0 <= value <= 255 else None
-
-
-def _read_boolean(token: bytes) -> bool | None:
-    return {b"0": False, b"1": True}.get(token)
 
 
 def _write_boolean(value: object) -> bytes | None:
@@ -175,10 +163,6 @@ def _write_transfer(value: object) -> bytes | None:
 def _read_level(token: bytes) -> int:
     name, _, number = token.partition(b"=")
     return (_read_number(number) or 0) if name == b"level" else 0  # any other word is an extra token, which is ignored
-
-
-def _write_level(value: object) -> bytes | None:
-    return b"level=%d" % value if type(value) is int and 0 < value <= _MAX_U64 else None
 
 
 def _text(token: bytes) -> str:
@@ -228,34 +212,22 @@ def _is_address(token: bytes) -> bool:
     return port is not None and port <= _MAX_PORT and bus_port is not None and bus_port <= _MAX_PORT
 
 
-def _is_cluster(token: bytes) -> bool:
-    return token in (b"joining", b"-") or _is_id(token)
-
-
 _ID = _text_kind("is not 40 characters from 0-9 and a-z", _is_id)
 _ADDRESS = _text_kind(
     "is not ip:port@cport[,...] with at most 2048 bytes and without blanks and control bytes", _is_address
 )
-_CLUSTER = _text_kind("is not an id, joining or -", _is_cluster)
+_CLUSTER = _text_kind("is not an id, joining or -", lambda token: token in (b"joining", b"-") or _is_id(token))
 _STATUS = _text_kind("is neither singleton nor cluster", (b"singleton", b"cluster").__contains__)
 _REASONS = (b"conflict", b"transfer", b"full", b"rejected")
 _REASON = _text_kind("is not conflict, transfer, full or rejected", _REASONS.__contains__)
-_NUMBER = _Kind("is not a number from 0 to 2^64-1", _read_number, _write_number)
-_SIGNED = _Kind("is not a number from -2^63 to 2^63-1", _read_signed, _write_signed)
-_BYTE = _Kind("is not a number from 0 to 255", _read_byte, _write_byte)
-_BOOLEAN = _Kind("is neither 0 nor 1", _read_boolean, _write_boolean)
+_NUMBER = _Kind("is not a number from 0 to 2^64-1", _read_number, _int_writer(0, _MAX_U64))
+_SIGNED = _Kind("is not a number from -2^63 to 2^63-1", _read_signed, _int_writer(-(1 << 63), (1 << 63) - 1))
+_BYTE = _Kind("is not a number from 0 to 255", _read_byte, _int_writer(0, 255))
+_BOOLEAN = _Kind("is neither 0 nor 1", {b"0": False, b"1": True}.get, _write_boolean)
 _TRANSFER = _Kind("is not a bool", _read_transfer, _write_transfer)
-_LEVEL = _Kind("is not a number from 1 to 2^64-1", _read_level, _write_level)
+_LEVEL = _Kind("is not a number from 1 to 2^64-1", _read_level, _int_writer(1, _MAX_U64, b"level=%d"))
 
 _ALWAYS = object()
-
-
-def _is_further(kind: _Kind, token: bytes) -> bool:
-    """Returns whether an invalid cluster token is an extra token, which is ignored.
-
-    A token with the length of an id is a damaged id, and not an extra token.
-    """
-    return kind is _CLUSTER and len(token) != _ID_SIZE
 
 
 class _Field(NamedTuple):
@@ -290,16 +262,17 @@ class _Form(NamedTuple):
                 raise self.error(f"{field.name} is missing")
             value = field.kind.read(tokens[position])
             if value is None:
-                if _is_further(field.kind, tokens[position]):
-                    break
+                if field.kind is _CLUSTER and len(tokens[position]) != _ID_SIZE:
+                    break  # it is an extra token, and no damaged id
                 raise self.error(f"{field.name} {field.kind.wrong}")
             values.append(value)
         return values
 
-    def write_fields(self, values: Iterable[object]) -> bytes:
-        """Returns the first line."""
+    def write_fields(self, message: Message, **sizes: int) -> bytes:
+        """Returns the first line. `sizes` has the tokens that are no fields of the message."""
         tokens = [self.verb]
-        for field, value in zip(self.fields, values, strict=True):
+        for field in self.fields:
+            value = sizes[field.name] if field.name in sizes else getattr(message, field.name)
             if value is field.left_out:
                 break
             token = field.kind.write(value)
@@ -333,7 +306,7 @@ def _decode_tokens(form: _Form, line: bytes, body: bytes | None) -> Message:
 
 
 def _encode_tokens(form: _Form, message: Message) -> bytes:
-    return form.frame(form.write_fields([getattr(message, field.name) for field in form.fields]))
+    return form.frame(form.write_fields(message))
 
 
 def _decode_repl_offsets(form: _Form, line: bytes, body: bytes | None) -> Message:
@@ -399,30 +372,24 @@ def _read_entry(form: _Form, entry: bytes | None, body: bytes | None) -> bytes:
         raise form.error("entry is missing")
     if body is not None:
         raise form.error("there is an unexpected second line")
-    if len(entry) > _MAX_ENTRY_BYTES:
-        raise form.error(f"entry is longer than {_MAX_ENTRY_BYTES} bytes")
-    kept = _canonical_entry(entry)
-    if kept is None:
-        raise form.error("entry has an unknown type")
-    kind, _, data = kept.partition(b" ")
-    if _is_stray(kind, data):
-        raise form.error(f"entry {_IS_STRAY}")
-    return kept
+    return _checked_entry(form, entry, is_sent=False)
 
 
-def _check_entry(form: _Form, entry: bytes) -> None:
+def _checked_entry(form: _Form, entry: bytes, *, is_sent: bool) -> bytes:
+    """Returns the entry in canonical form. One that `is_sent` must have that form already."""
     if len(entry) > _MAX_ENTRY_BYTES:
         raise form.error(f"entry is longer than {_MAX_ENTRY_BYTES} bytes")
-    if b"\n" in entry:
+    if is_sent and b"\n" in entry:
         raise form.error("entry contains a newline")
     kept = _canonical_entry(entry)
     if kept is None:
         raise form.error("entry has an unknown type")
-    if kept != entry:
+    if is_sent and kept != entry:
         raise form.error("entry is not in canonical form")
-    kind, _, data = entry.partition(b" ")
+    kind, _, data = kept.partition(b" ")
     if _is_stray(kind, data):
         raise form.error(f"entry {_IS_STRAY}")
+    return kept
 
 
 def _rest(line: bytes, tokens: int) -> bytes | None:
@@ -433,12 +400,6 @@ def _rest(line: bytes, tokens: int) -> bytes | None:
 
 def _decode_propose(form: _Form, line: bytes, body: bytes | None) -> Message:
     return Propose(_read_entry(form, _rest(line, 1), body))
-
-
-def _encode_propose(form: _Form, message: Propose) -> bytes:
-    entry = form.raw(message, "entry")
-    _check_entry(form, entry)
-    return form.frame(form.verb, b" ", entry)
 
 
 def _decode_answer(form: _Form, line: bytes, body: bytes | None) -> Message:
@@ -455,11 +416,9 @@ def _decode_answer(form: _Form, line: bytes, body: bytes | None) -> Message:
     return form.message(value, _read_entry(form, _rest(line, 2), body))  # type: ignore[call-arg]
 
 
-def _encode_answer(form: _Form, message: Reject | Unchanged) -> bytes:
+def _encode_with_entry(form: _Form, message: Propose | Reject | Unchanged) -> bytes:
     entry = form.raw(message, "entry")
-    heading = form.write_fields([getattr(message, field.name) for field in form.fields])
-    _check_entry(form, entry)
-    return form.frame(heading, b" ", entry)
+    return form.frame(form.write_fields(message), b" ", _checked_entry(form, entry, is_sent=True))
 
 
 # AppendEntries.
@@ -493,7 +452,7 @@ def _read_lines(
             raise form.error(f"entry {position} does not begin with a term and a type")
         if parts[0] != token:
             token = parts[0]
-            term = _read_term(form, position, token, term, most)
+            term = _checked_term(form, position, _read_number(token), term, most)
         if parts[1] not in _ENTRY_TYPES or (len(parts) == 3 and not parts[2]):
             kept = _canonical_entry(line[len(token) + 1 :])
             if kept is None:
@@ -505,19 +464,14 @@ def _read_lines(
     return tuple(terms), tuple(lines)
 
 
-def _read_term(form: _Form, position: int, token: bytes, least: int, most: int) -> int:
-    term = _read_number(token)
-    if term is None:
+def _checked_term(form: _Form, position: int, term: object, least: int, most: int) -> int:
+    if type(term) is not int or not 0 <= term <= _MAX_U64:
         raise form.error(f"the term of entry {position} {_NUMBER.wrong}")
-    _check_term(form, position, term, least, most)
-    return term
-
-
-def _check_term(form: _Form, position: int, term: int, least: int, most: int) -> None:
     if term < least:
         raise form.error(f"the term of entry {position} is below the previous term")
     if term > most:
         raise form.error(f"the term of entry {position} is above the term of the leader")
+    return term
 
 
 def _encode_append_entries(form: _Form, message: AppendEntries) -> bytes:
@@ -525,17 +479,7 @@ def _encode_append_entries(form: _Form, message: AppendEntries) -> bytes:
     lines = message.lines
     if type(terms) is not tuple or type(lines) is not tuple or len(terms) != len(lines):
         raise form.error("terms and lines must be two tuples of the same length")
-    heading = form.write_fields(
-        (
-            message.leader_id,
-            message.term,
-            message.prev_log_index,
-            message.prev_log_term,
-            message.leader_commit,
-            len(lines),
-            message.round,
-        )
-    )
+    heading = form.write_fields(message, count=len(lines))
     if message.prev_log_term > message.term:
         raise form.error("prev_log_term is above term")
     return form.frame(b"\n".join((heading, *_sent_lines(form, terms, lines, message.prev_log_term, message.term))))
@@ -553,11 +497,9 @@ def _sent_lines(
             raise form.error(f"entry {position} is not bytes")
         if len(line) > _MAX_ENTRY_BYTES:
             raise form.error(f"entry {position} is longer than {_MAX_ENTRY_BYTES} bytes")
-        if type(term) is not int or not 0 <= term <= _MAX_U64:
-            raise form.error(f"the term of entry {position} {_NUMBER.wrong}")
-        if term != least:
-            _check_term(form, position, term, least, most)
-            least, prefix = term, b"%d " % term
+        if type(term) is not int or term != least:
+            least = _checked_term(form, position, term, least, most)
+            prefix = b"%d " % least
         if not line.startswith(prefix):
             raise form.error(f"entry {position} does not begin with its term")
         if b"\n" in line:
@@ -593,8 +535,7 @@ def _decode_install_snapshot(form: _Form, line: bytes, body: bytes | None) -> Me
 
 def _encode_install_snapshot(form: _Form, message: InstallSnapshot) -> bytes:
     data = form.raw(message, "data")
-    heading = form.write_fields([getattr(message, field.name) for field in form.fields])
-    return form.frame(heading, b"\n", data)
+    return form.frame(form.write_fields(message), b"\n", data)
 
 
 def _decode_snapshot_piece(form: _Form, line: bytes, body: bytes | None) -> Message:
@@ -608,17 +549,7 @@ def _decode_snapshot_piece(form: _Form, line: bytes, body: bytes | None) -> Mess
 
 def _encode_snapshot_piece(form: _Form, message: SnapshotPiece) -> bytes:
     data = form.raw(message, "data")
-    heading = form.write_fields(
-        (
-            message.leader_id,
-            message.term,
-            message.last_included_index,
-            message.last_included_term,
-            message.offset,
-            len(data),
-            message.total,
-        )
-    )
+    heading = form.write_fields(message, size=len(data))
     if message.offset > message.total or len(data) > message.total - message.offset:
         raise form.error("the piece ends after the total size")
     return form.frame(heading, b"\n", data)
@@ -634,8 +565,7 @@ def _decode_publish(form: _Form, line: bytes, body: bytes | None) -> Message:
 def _encode_publish(form: _Form, message: Publish) -> bytes:
     channel = form.raw(message, "channel")
     data = form.raw(message, "message")
-    heading = form.write_fields((message.sharded, len(channel), len(data)))
-    return form.frame(heading, b"\n", channel, data)
+    return form.frame(form.write_fields(message, chan_len=len(channel), msg_len=len(data)), b"\n", channel, data)
 
 
 def _decode_module(form: _Form, line: bytes, body: bytes | None) -> Message:
@@ -647,8 +577,7 @@ def _decode_module(form: _Form, line: bytes, body: bytes | None) -> Message:
 
 def _encode_module(form: _Form, message: Module) -> bytes:
     data = form.raw(message, "data")
-    heading = form.write_fields((message.module_id, message.type, len(data)))
-    return form.frame(heading, b"\n", data)
+    return form.frame(form.write_fields(message, len=len(data)), b"\n", data)
 
 
 def _number_fields(*names: str) -> tuple[_Field, ...]:
@@ -708,9 +637,9 @@ _FORMS = (
         _encode_snapshot_piece,
     ),
     _tokens(b"SNAPSHOT_ACK", SnapshotAck, *_number_fields("term", "last_included_index", "next_offset")),
-    _Form(b"PROPOSE", Propose, (), _decode_propose, _encode_propose),
-    _Form(b"REJECT", Reject, (_Field("reason", _REASON),), _decode_answer, _encode_answer),
-    _Form(b"UNCHANGED", Unchanged, _number_fields("index"), _decode_answer, _encode_answer),
+    _Form(b"PROPOSE", Propose, (), _decode_propose, _encode_with_entry),
+    _Form(b"REJECT", Reject, (_Field("reason", _REASON),), _decode_answer, _encode_with_entry),
+    _Form(b"UNCHANGED", Unchanged, _number_fields("index"), _decode_answer, _encode_with_entry),
     _tokens(b"FORGET_VOTER", ForgetVoter, _Field("node_id", _ID), *_number_fields("shard_epoch")),
     _tokens(b"READ_INDEX", ReadIndex, *_number_fields("number")),
     _tokens(b"READ_INDEX_OK", ReadIndexOk, *_number_fields("number", "index")),

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from typing import ClassVar, Final
+from dataclasses import dataclass, fields
+from typing import Any, ClassVar, Final
 
 from raftfast.errors import EntryError, ParseError
 from raftfast.hot import nodesconf
@@ -60,16 +60,19 @@ class Entry:
     since: ClassVar[int] = 1
     """The level from which a leader appends entries of this type. Members below it can't read them (PROTOCOL 13)."""
 
-    def _tokens(self) -> Iterable[str]:
-        return ()
+    def _tokens(self) -> Iterable[object]:
+        return (getattr(self, field.name) for field in fields(self))
 
     def encode(self) -> bytes:
         """Returns the entry as bytes: `<TYPE>` or `<TYPE> <data>`.
 
         Raises EntryError if `parse_entry` would refuse the bytes or read a different entry from them.
         """
-        text = " ".join((self.TYPE.decode("ascii"), *self._tokens()))
-        entry = _bytes(text)
+        tokens = ("-" if token is None else str(token) for token in self._tokens())
+        try:
+            entry = " ".join((self.TYPE.decode("ascii"), *tokens)).encode("utf-8", "surrogateescape")
+        except UnicodeEncodeError:
+            raise EntryError("the text cannot be encoded as UTF-8") from None
         # The reader's checks are the only ones, so every encoded entry can be read by any member.
         if parse_entry(entry) != self:
             raise EntryError(f"{_show(entry)} does not match the fields of its {type(self).__name__}")
@@ -97,16 +100,10 @@ class Stamp(Entry):
         """Returns a new stamp, given a new random id."""
         return cls(random_id[-STAMP_DIGITS:], revision)
 
-    def _tokens(self) -> Iterable[str]:
-        return (self.stamp, str(self.revision))
-
 
 @dataclass(frozen=True, slots=True)
 class NodeJoin(Entry):
-    """A node becomes a member.
-
-    It joins as a learner. `voter` is only true for a founder. `address` includes the shard-id.
-    """
+    """A node becomes a learner. `voter` is only true for a founder. `address` includes the shard-id."""
 
     TYPE: ClassVar[bytes] = b"NODE_JOIN"
     node_id: str
@@ -125,46 +122,37 @@ class NodeForget(Entry):
     node_id: str
     shard_epoch: int
 
-    def _tokens(self) -> Iterable[str]:
-        return self.node_id, str(self.shard_epoch)
-
 
 @dataclass(frozen=True, slots=True)
-class _OneNode(Entry):
-    """The base of entries whose only field is a node id."""
-
-    node_id: str
-
-    def _tokens(self) -> Iterable[str]:
-        return (self.node_id,)
-
-
-@dataclass(frozen=True, slots=True)
-class AddVoter(_OneNode):
+class AddVoter(Entry):
     """A learner becomes a voter."""
 
     TYPE: ClassVar[bytes] = b"ADD_VOTER"
+    node_id: str
 
 
 @dataclass(frozen=True, slots=True)
-class DelVoter(_OneNode):
+class DelVoter(Entry):
     """A voter becomes a learner."""
 
     TYPE: ClassVar[bytes] = b"DEL_VOTER"
+    node_id: str
 
 
 @dataclass(frozen=True, slots=True)
-class NodeFail(_OneNode):
+class NodeFail(Entry):
     """A member is marked as failed."""
 
     TYPE: ClassVar[bytes] = b"NODE_FAIL"
+    node_id: str
 
 
 @dataclass(frozen=True, slots=True)
-class NodeRecover(_OneNode):
+class NodeRecover(Entry):
     """A member is no longer marked as failed."""
 
     TYPE: ClassVar[bytes] = b"NODE_RECOVER"
+    node_id: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,9 +169,9 @@ class SlotChange(Entry):
     target_epoch: int
     ranges: tuple[tuple[int, int], ...]
 
-    def _tokens(self) -> Iterable[str]:
-        yield from (self.source_id or "-", str(self.source_epoch), self.target_id or "-", str(self.target_epoch))
-        yield from (str(first) if first == last else f"{first}-{last}" for first, last in self.ranges)
+    def _tokens(self) -> Iterable[object]:
+        yield from (self.source_id, self.source_epoch, self.target_id, self.target_epoch)
+        yield from (first if first == last else f"{first}-{last}" for first, last in self.ranges)
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,10 +186,6 @@ class SetReplicaOf(Entry):
     target_shard: str
     target_epoch: int
 
-    def _tokens(self) -> Iterable[str]:
-        yield from (self.replica_id, self.source_shard, str(self.source_epoch))
-        yield from (self.primary_id or "-", self.target_shard, str(self.target_epoch))
-
 
 @dataclass(frozen=True, slots=True)
 class Failover(Entry):
@@ -212,9 +196,6 @@ class Failover(Entry):
     primary_id: str
     shard_id: str
     shard_epoch: int
-
-    def _tokens(self) -> Iterable[str]:
-        return self.replica_id, self.primary_id, self.shard_id, str(self.shard_epoch)
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,19 +218,37 @@ class Level(Entry):
     TYPE: ClassVar[bytes] = b"LEVEL"
     level: int
 
-    def _tokens(self) -> Iterable[str]:
-        return (str(self.level),)
+
+_OF_MEMBERS = (NodeJoin, NodeForget, NodeInfo, AddVoter, DelVoter, NodeFail, NodeRecover)
+_OF_SHARDS = (SlotChange, SetReplicaOf, Failover)
+_CLASSES: dict[bytes, type[Entry]] = {each.TYPE: each for each in (Noop, Level, *_OF_MEMBERS, *_OF_SHARDS)}
 
 
 def parse_entry(entry: bytes) -> Entry:
-    """Parses `<TYPE>` or `<TYPE> <data>`. The type may be in upper or lower case.
-
-    Raises EntryError with the reason.
-    """
+    """Parses `<TYPE>` or `<TYPE> <data>`. The type may be in upper or lower case. Raises EntryError with the reason."""
     if len(entry) > MAX_TERMLESS_BYTES:
         raise EntryError(f"an entry of {len(entry)} bytes is longer than {MAX_TERMLESS_BYTES}")
-    kind, _, data = entry.partition(b" ")
-    return _parse(kind, data)
+    name, _, data = entry.partition(b" ")
+    kind = _CLASSES.get(name.upper())
+    if kind is None:
+        raise EntryError(f"unknown entry type {_show(name.upper())}")
+    tokens = data.split(b" ") if data else []
+    if kind is Noop and len(tokens) == 2 and _STAMP.fullmatch(tokens[0]):
+        return Stamp(tokens[0].decode("ascii"), _number(tokens[1], "revision"))
+    least = 2 if kind is NodeInfo else len(fields(kind))
+    is_open = kind in (NodeInfo, SlotChange)
+    if len(tokens) < least or (len(tokens) > least and not is_open):
+        raise EntryError(f"{_show(kind.TYPE)} has {len(tokens)} fields, not {least}{' or more' if is_open else ''}")
+    if kind is SlotChange:
+        values: list[Any] = [*_values(kind, tokens[:4]), _ranges(tokens[4:])]
+        return SlotChange(*values)
+    if kind is NodeJoin:
+        return NodeJoin(_id(tokens[0], "node id"), _address(tokens[1], with_shard=True), _is_voter(tokens[2]))
+    if kind is NodeInfo:
+        # Like Valkey, ignore flags and fields that are not known, so that newer servers can add some.
+        nofailover = len(tokens) > 2 and b"nofailover" in tokens[2]
+        return NodeInfo(_id(tokens[0], "node id"), _address(tokens[1], with_shard=False), nofailover)
+    return kind(*_values(kind, tokens))
 
 
 def carries_commands(entry: bytes) -> bool:
@@ -262,92 +261,11 @@ def opens_client(entry: bytes) -> bool:
     return len(entry) == 46 and entry.startswith(b"APP ") and entry.endswith(b":0")
 
 
-def _parse(kind: bytes, data: bytes) -> Entry:
-    kind = kind.upper()
-    reader = _READERS.get(kind)
-    if reader is None:
-        raise EntryError(f"unknown entry type {_show(kind)}")
-    count, read = reader
-    tokens = data.split(b" ") if data else []
-    if kind == Stamp.TYPE and len(tokens) == 2 and _STAMP.fullmatch(tokens[0]):
-        return Stamp(tokens[0].decode("ascii"), _number(tokens[1], "revision"))
-    if len(tokens) < abs(count) or (count >= 0 and len(tokens) != count):
-        raise EntryError(f"{_show(kind)} has {len(tokens)} fields, not {count if count >= 0 else f'{-count} or more'}")
-    return read(tokens)
-
-
-def _noop(tokens: list[bytes]) -> Entry:
-    return Noop()
-
-
-def _node_join(tokens: list[bytes]) -> Entry:
-    node_id = _id(tokens[0], "node id")
-    address = _address(tokens[1], with_shard=True)
-    return NodeJoin(node_id, address, _word(tokens[2], b"voter", b"learner"))
-
-
-def _node_info(tokens: list[bytes]) -> Entry:
-    node_id = _id(tokens[0], "node id")
-    address = _address(tokens[1], with_shard=False)
-    # Like Valkey, ignore flags and fields that are not known, so that newer servers can add some.
-    return NodeInfo(node_id, address, len(tokens) > 2 and b"nofailover" in tokens[2])
-
-
-def _node_forget(tokens: list[bytes]) -> Entry:
-    return NodeForget(_id(tokens[0], "node id"), _number(tokens[1], "shard epoch"))
-
-
-def _one_node(make: Callable[[str], Entry]) -> Callable[[list[bytes]], Entry]:
-    return lambda tokens: make(_id(tokens[0], "node id"))
-
-
-def _slot_change(tokens: list[bytes]) -> Entry:
-    source_id = _id_or_none(tokens[0], "source id")
-    source_epoch = _number(tokens[1], "source epoch")
-    target_id = _id_or_none(tokens[2], "target id")
-    target_epoch = _number(tokens[3], "target epoch")
-    return SlotChange(source_id, source_epoch, target_id, target_epoch, _ranges(tokens[4:]))
-
-
-def _set_replica_of(tokens: list[bytes]) -> Entry:
-    return SetReplicaOf(
-        _id(tokens[0], "replica id"),
-        _id(tokens[1], "source shard"),
-        _number(tokens[2], "source epoch"),
-        _id_or_none(tokens[3], "primary id"),
-        _id(tokens[4], "target shard"),
-        _number(tokens[5], "target epoch"),
-    )
-
-
-def _failover(tokens: list[bytes]) -> Entry:
-    return Failover(
-        _id(tokens[0], "replica id"),
-        _id(tokens[1], "primary id"),
-        _id(tokens[2], "shard id"),
-        _number(tokens[3], "shard epoch"),
-    )
-
-
-def _level(tokens: list[bytes]) -> Entry:
-    return Level(_number(tokens[0], "level"))
-
-
-# A negative count means at least that many fields.
-_READERS: dict[bytes, tuple[int, Callable[[list[bytes]], Entry]]] = {
-    Noop.TYPE: (0, _noop),
-    NodeJoin.TYPE: (3, _node_join),
-    NodeForget.TYPE: (2, _node_forget),
-    AddVoter.TYPE: (1, _one_node(AddVoter)),
-    DelVoter.TYPE: (1, _one_node(DelVoter)),
-    NodeFail.TYPE: (1, _one_node(NodeFail)),
-    NodeRecover.TYPE: (1, _one_node(NodeRecover)),
-    SlotChange.TYPE: (-5, _slot_change),
-    SetReplicaOf.TYPE: (6, _set_replica_of),
-    Failover.TYPE: (4, _failover),
-    NodeInfo.TYPE: (-2, _node_info),
-    Level.TYPE: (1, _level),
-}
+def _values(kind: type[Entry], tokens: list[bytes]) -> list[Any]:
+    """Reads the first fields of an entry by their annotations. Each is an id, an optional id or a number."""
+    readers: dict[object, Callable[[bytes, str], object]] = {"str": _id, "str | None": _id_or_none, "int": _number}
+    pairs = zip(fields(kind), tokens, strict=False)
+    return [readers[field.type](token, field.name.replace("_", " ")) for field, token in pairs]
 
 
 def _id(token: bytes, what: str) -> str:
@@ -367,10 +285,10 @@ def _number(token: bytes, what: str) -> int:
     return number
 
 
-def _word(token: bytes, yes: bytes, no: bytes) -> bool:
-    if token != yes and token != no:
-        raise EntryError(f"{_show(token)} is neither {yes.decode()} nor {no.decode()}")
-    return token == yes
+def _is_voter(token: bytes) -> bool:
+    if token not in (b"voter", b"learner"):
+        raise EntryError(f"{_show(token)} is neither voter nor learner")
+    return token == b"voter"
 
 
 def _address(token: bytes, *, with_shard: bool) -> str:
@@ -402,13 +320,6 @@ def _ranges(tokens: list[bytes]) -> tuple[tuple[int, int], ...]:
             raise EntryError(f"slot {first} is named twice")
         highest = last
     return tuple(ranges)
-
-
-def _bytes(text: str) -> bytes:
-    try:
-        return text.encode("utf-8", "surrogateescape")
-    except UnicodeEncodeError:
-        raise EntryError("the text cannot be encoded as UTF-8") from None
 
 
 def _show(token: bytes) -> str:

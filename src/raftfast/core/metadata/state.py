@@ -131,8 +131,6 @@ class ClusterState(Metadata):
         """Returns whether an entry made for this epoch of the shard is too late (NODESCONF 1.7)."""
         return self._epochs.get(shard_id, 0) not in (0, epoch)
 
-    # Changes to the state.
-
     def check(self, entry: Entry) -> Verdict:
         """Returns whether a leader may append the entry after the founders' joins, and the reason if not.
 
@@ -209,8 +207,6 @@ class ClusterState(Metadata):
         if any(old is None or old.voter != new.voter for old, new in zip(before, change.members, strict=True)):
             self._voters = frozenset(member.id for member in self._nodes.values() if member.voter)
 
-    # Loading from node lines; `records` returns them.
-
     @classmethod
     def from_records(cls, records: Iterable[NodeRecord], level: int = 1, stamps: str = "") -> ClusterState:
         """Returns a new state of a level from node lines in any order. `stamps` is the text of its lineage.
@@ -233,7 +229,9 @@ class ClusterState(Metadata):
                 raise EntryError(f"slot {slot} of node {member.id} is also on another node's line")
             owned |= member.slot_bits
             if member.primary_id is not None:
-                state._nodes[member.id] = replace(member, shard_id=_loaded_primary(state, member).shard_id)
+                if not state.is_primary(member.primary_id):
+                    raise EntryError(f"node {member.id} is a replica of {member.primary_id}, which is not a primary")
+                state._nodes[member.id] = replace(member, shard_id=state._nodes[member.primary_id].shard_id)
         # Only primaries' lines count: a replica's line shows its primary's epoch, and a parsed one shows none.
         epochs = dict.fromkeys((member.shard_id for member in state._nodes.values()), 0)
         for record in lines:
@@ -253,12 +251,9 @@ class ClusterState(Metadata):
             if owned & member.slot_bits or member.slot_bits & ~ALL_SLOTS:
                 raise InvariantViolation(f"2: {node_id} owns slots of another node, or slots that do not exist")
             owned |= member.slot_bits
-            if member.primary_id is not None:
-                primary = self._nodes.get(member.primary_id)
-                if primary is None or primary.primary_id is not None or primary.shard_id != member.shard_id:
-                    raise InvariantViolation(
-                        f"3: {node_id} is a replica of {member.primary_id}, which is not its primary"
-                    )
+            primary = member.primary_id
+            if primary is not None and not (self.is_primary(primary) and self.shard_of(primary) == member.shard_id):
+                raise InvariantViolation(f"3: {node_id} is a replica of {primary}, which is not its primary")
         if set(self._epochs) != {member.shard_id for member in self._nodes.values()}:
             raise InvariantViolation("4: the shards with an epoch are not the shards with members")
         if self._voters != {member.id for member in self._nodes.values() if member.voter}:
@@ -269,10 +264,6 @@ class ClusterState(Metadata):
 # the same order. First comes whether the entry already holds: that is a success, so a proposal may be sent twice. Then
 # come whether the nodes are known, whether the shards' epochs are current, and everything else. Because of this order,
 # a refusal caused by a changed shard is a conflict, which may be retried.
-
-
-def _noop(state: ClusterState, entry: Noop) -> _Effect | Verdict:
-    return _Effect()
 
 
 def _stamp(state: ClusterState, entry: Stamp) -> _Effect | Verdict:
@@ -303,7 +294,7 @@ def _node_forget(state: ClusterState, entry: NodeForget) -> _Effect | Verdict:
         return _conflict(state, member.shard_id, entry.shard_epoch)
     if member.slot_bits:
         return _rejected(f"node {member.id} has slots")
-    if _has_replicas(state, member):
+    if state.replicas_of(member.id):
         return _rejected(f"node {member.id} has replicas")
     if state._voters == {member.id}:
         return _rejected(f"node {member.id} is the last voter")
@@ -426,18 +417,11 @@ def _node_info(state: ClusterState, entry: NodeInfo) -> _Effect | Verdict:
     return HOLDS if changed == member else _Effect((changed,))
 
 
-def _node_fail(state: ClusterState, entry: NodeFail) -> _Effect | Verdict:
-    return _mark(state, entry.node_id, failed=True)
-
-
-def _node_recover(state: ClusterState, entry: NodeRecover) -> _Effect | Verdict:
-    return _mark(state, entry.node_id, failed=False)
-
-
-def _mark(state: ClusterState, node_id: str, *, failed: bool) -> _Effect | Verdict:
-    member = state._nodes.get(node_id)
+def _fail_or_recover(state: ClusterState, entry: NodeFail | NodeRecover) -> _Effect | Verdict:
+    member = state._nodes.get(entry.node_id)
     if member is None:
-        return _unknown(node_id)
+        return _unknown(entry.node_id)
+    failed = isinstance(entry, NodeFail)
     return HOLDS if member.failed == failed else _Effect((replace(member, failed=failed),))
 
 
@@ -446,7 +430,7 @@ def _level(state: ClusterState, entry: Level) -> _Effect | Verdict:
 
 
 _RULES: dict[type[Entry], Callable[[ClusterState, Any], _Effect | Verdict]] = {
-    Noop: _noop,
+    Noop: lambda state, entry: _Effect(),
     Stamp: _stamp,
     NodeJoin: _node_join,
     NodeForget: _node_forget,
@@ -456,8 +440,8 @@ _RULES: dict[type[Entry], Callable[[ClusterState, Any], _Effect | Verdict]] = {
     SetReplicaOf: _set_replica_of,
     Failover: _failover,
     NodeInfo: _node_info,
-    NodeFail: _node_fail,
-    NodeRecover: _node_recover,
+    NodeFail: _fail_or_recover,
+    NodeRecover: _fail_or_recover,
     Level: _level,
 }
 
@@ -492,10 +476,6 @@ def _conflict(state: ClusterState, shard_id: str, epoch: int) -> Verdict:
     return Verdict(VerdictKind.CONFLICT, reason)
 
 
-def _has_replicas(state: ClusterState, member: ClusterMember) -> bool:
-    return any(other.primary_id == member.id for other in state._nodes.values())
-
-
 @lru_cache(maxsize=1024)
 def _parse_stored_address(text: str) -> tuple[Address, str | None] | Verdict:
     """Returns an entry's address in its stored form, and its shard-id. Cached, because entries are checked more than
@@ -505,10 +485,3 @@ def _parse_stored_address(text: str) -> tuple[Address, str | None] | Verdict:
         return frozen(address), shard_id
     except (ParseError, EntryError) as error:
         return _rejected(f"bad address: {error}")
-
-
-def _loaded_primary(state: ClusterState, replica: ClusterMember) -> ClusterMember:
-    primary = state._nodes.get(replica.primary_id or "")
-    if primary is None or primary.primary_id is not None:
-        raise EntryError(f"node {replica.id} is a replica of {replica.primary_id}, which is not a primary")
-    return primary
