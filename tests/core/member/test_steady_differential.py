@@ -59,7 +59,7 @@ def of_raft(host: Host) -> dict[str, Any]:
     known["applied"] = host.machine.applied, member.state.nodes, member.sessions.encode()
     known["disk"] = host.disk.hard, host.disk.last_index
     known["handed"] = raft.writes.issued_index
-    promised = raft._durability.awaited.values()
+    promised = raft.writes.awaited.values()
     known["owed"] = sum(len(each.held) for each in promised), {link for each in promised for link in each.owed}
     known["proposals"] = [(each.key, each.sent_term) for each in proposals.outstanding() if each.sent_count]
     known["pending"] = proposals.intake.count

@@ -1,7 +1,4 @@
-"""Raft without I/O: time, messages, proposals and completed writes go in, and orders come out.
-
-Nothing in this folder has a clock, sockets, files, threads, logging or randomness of its own.
-"""
+"""Raft without I/O: time, messages, proposals and completed writes go in, and orders come out."""
 
 from .base import RandomSource, Standing
 from .leading import Progress, ProgressState

@@ -78,10 +78,7 @@ class Durability:
         return self.last_ticket
 
     def end(self, ticket: int, now: float) -> None:
-        """Marks the job of `ticket` and all earlier ones as durable.
-
-        Raises InvariantViolation if the ticket was never issued.
-        """
+        """Marks the job of `ticket` and all earlier ones as durable."""
         if ticket > self.last_ticket:
             raise InvariantViolation(f"ticket {ticket} was never issued")
         while self._jobs and self.last_ticket - len(self._jobs) < ticket:
@@ -133,11 +130,7 @@ class Durability:
         return ticket
 
     def on_stored(self, ticket: int, term: int, now: float = 0.0) -> tuple[list[Send], dict[int, str]]:
-        """Marks the job of `ticket` and all earlier ones as durable.
-
-        Returns the messages of `term` that may leave now, and the acknowledgements owed, as a map from link to peer.
-        Raises InvariantViolation if the ticket was never issued.
-        """
+        """Does `end`. Returns the messages of `term` that may leave now, and the acknowledgements owed, by link."""
         self.end(ticket, now)
         sends: list[Send] = []
         owed: dict[int, str] = {}
@@ -157,7 +150,7 @@ class Durability:
         self.promised = True
 
     def schedule_ack(self, sender: str, link: int, has_new: bool) -> None:
-        """Schedules one acknowledgement for everything that `link` brought in this turn.
+        """Schedules one acknowledgement for everything that `link` brought in this turn (PROTOCOL 5.3).
 
         If that included new entries, the acknowledgement waits for this turn's write.
         """

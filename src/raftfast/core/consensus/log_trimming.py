@@ -7,12 +7,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from raftfast.config import Config
-
-if TYPE_CHECKING:
-    from raftfast.hot import RaftLog
+from raftfast.hot import RaftLog
 
 __all__ = ["Trimming"]
 

@@ -46,7 +46,7 @@ class RaftUpdate:
        that is not durable yet.
     3. Close the links in `close`, which broke the protocol, for the given reason. Log the texts in `critical` for the
        operator.
-    4. Apply entries up to `commit_index`, without waiting for the local disk.
+    4. Apply entries up to `Raft.commit_index`, without waiting for the local disk.
     5. Start a snapshot transfer to each member in `needs_snapshot`: its next entry is compacted away.
     6. Serve each confirmed read in `reads` (token, index) once `index` is applied. Ask again for those in
        `reads_failed`.
@@ -62,7 +62,6 @@ class RaftUpdate:
     send: list[Send] = field(default_factory=list)
     close: list[tuple[int, str]] = field(default_factory=list)
     critical: list[str] = field(default_factory=list)
-    commit_index: int = 0
     needs_snapshot: list[str] = field(default_factory=list)
     reads: list[tuple[Any, int]] = field(default_factory=list)
     reads_failed: list[Any] = field(default_factory=list)

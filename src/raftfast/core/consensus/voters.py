@@ -12,9 +12,6 @@ __all__ = ["VOTER_CHANGES", "VoterHistory", "founds_at", "is_majority", "voter_c
 VOTER_CHANGES = (b"ADD_VOTER ", b"DEL_VOTER ", b"NODE_JOIN ")
 """The prefixes of entries that may change the voters."""
 
-_FIELDS = (3, 4, 5)
-"""The possible numbers of fields in such a line, including the term and the type."""
-
 
 def voter_change(line: bytes, founds: bool) -> tuple[bool, str] | None:
     """Returns (added, node id) if the AE line changes the voters, else None.
@@ -25,15 +22,13 @@ def voter_change(line: bytes, founds: bool) -> tuple[bool, str] | None:
     with the applied state (PROTOCOL 8).
     """
     parts = line.split(b" ")
-    if len(parts) not in _FIELDS:
+    if len(parts) < 3:
         return None
     # The id may be any bytes. Apply refuses an invalid one, and decoding it must not raise here.
     node_id = parts[2].decode("utf-8", "surrogateescape")
     if len(parts) == 3 and parts[1] == b"ADD_VOTER":
         return True, node_id
-    if len(parts) == 3 and parts[1] == b"DEL_VOTER":
-        return False, node_id
-    if len(parts) == 4 and parts[1] == b"NODE_FORGET":
+    if (len(parts), parts[1]) in ((3, b"DEL_VOTER"), (4, b"NODE_FORGET")):
         return False, node_id
     if len(parts) == 5 and parts[1] == b"NODE_JOIN" and parts[-1] == b"voter" and founds:
         return True, node_id
@@ -47,10 +42,7 @@ def founds_at(index: int, voters: Set[str]) -> bool:
 
 
 def is_majority(voters: Set[str], yes: Set[str]) -> bool:
-    """Returns whether more than half of `voters` are in `yes`; False if there are no voters.
-
-    Ids in `yes` that are not voters do not count (PROTOCOL 4).
-    """
+    """Returns whether more than half of `voters` are in `yes`. Other ids in `yes` do not count (PROTOCOL 4)."""
     return 2 * len(voters & yes) > len(voters)
 
 
@@ -63,12 +55,11 @@ class VoterHistory:
     3. the lines from the log's first up to `last_founding_index` are all joins; it is 0 if the base is after them.
     """
 
-    __slots__ = ("_base", "_changes", "current", "last_founding_index")
+    __slots__ = ("_changes", "current", "last_founding_index")
 
     def __init__(self, base: Iterable[str]) -> None:
-        self._base = frozenset(base)
-        self._changes: list[tuple[int, frozenset[str], frozenset[str]]] = []
-        self.current = self._base
+        self._changes: list[tuple[int, frozenset[str]]] = []  # the index of each, and the voters before it
+        self.current = frozenset(base)
         self.last_founding_index = 0
 
     def on_appended(self, index: int, line: bytes) -> None:
@@ -82,7 +73,7 @@ class VoterHistory:
         added, node_id = change
         if added is not (node_id in before):
             self.current = before | {node_id} if added else before - {node_id}
-            self._changes.append((index, before, self.current))
+            self._changes.append((index, before))
 
     def on_truncated(self, index: int) -> None:
         """Rolls the voter set back, because entries from `index` on were truncated."""
@@ -92,11 +83,7 @@ class VoterHistory:
 
     def forget_to(self, index: int) -> None:
         """Forgets how to undo the changes up to `index`, which are committed."""
-        kept = 0
-        while kept < len(self._changes) and self._changes[kept][0] <= index:
-            self._base = self._changes[kept][2]
-            kept += 1
-        del self._changes[:kept]
+        self._changes = [change for change in self._changes if change[0] > index]
 
     def newest_change(self) -> int:
         """Returns the index of the newest recorded change; 0 if there is none."""
@@ -106,7 +93,7 @@ class VoterHistory:
         """Returns whether an uncommitted entry has removed `node_id` from the current voters (dissertation 4.2.2)."""
         if node_id in self.current:
             return False
-        return any(index > commit_index and node_id in before for index, before, _ in self._changes)
+        return any(index > commit_index and node_id in before for index, before in self._changes)
 
     def __contains__(self, node_id: object) -> bool:
         return node_id in self.current

@@ -56,19 +56,14 @@ def failure_entries(view: LeaderView, live: Set[str], node_timeout: float) -> It
     `live` are the members that have answered this leader within T. A new leader has not heard from anyone yet, so a
     short silence alone does not prove that a member is alive.
     """
-    for node_id in sorted(view.nodes):
-        if node_id == view.node_id:
-            if view.nodes[node_id].failed:
-                yield NodeRecover(node_id)
+    for node_id, node in sorted(view.nodes.items()):
+        is_other = node_id != view.node_id
+        if is_other and node_id not in view.silent_for:
             continue
-        silent = view.silent_for.get(node_id)
-        if silent is None:
-            continue
-        failed = view.nodes[node_id].failed
-        if silent > node_timeout and not failed:
-            yield NodeFail(node_id)
-        elif node_id in live and failed:
+        if node.failed and (node_id in live or not is_other):
             yield NodeRecover(node_id)
+        elif is_other and not node.failed and view.silent_for[node_id] > node_timeout:
+            yield NodeFail(node_id)
 
 
 def failovers(

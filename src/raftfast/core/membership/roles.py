@@ -1,5 +1,4 @@
-"""The role of this node for the cluster's data (PROTOCOL 10): primary or replica, and the slots that are being
-migrated.
+"""The role of this node for the cluster's data (PROTOCOL 10): primary or replica, and the slots that it migrates.
 
 It tells the data plane what the applied entries say, and the other nodes how far the data plane is. How and when a role
 changes is decided elsewhere: see `metadata.state`.

@@ -12,6 +12,7 @@ from .outgoing import OutgoingSnapshot
 __all__ = ["LogTail"]
 
 _MAX_FACTOR = 64
+"""The log in memory grows to at most this multiple of `max_log_bytes`: 16 GiB by default."""
 
 _KEEP_FACTOR_TIMEOUTS = 4
 """Node timeouts for which a raised limit of the log outlasts the need for a snapshot. A link may be down meanwhile."""
