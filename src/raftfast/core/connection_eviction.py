@@ -26,10 +26,7 @@ def source_of(ip: str) -> str:
 
 
 def choose_victim(links: Iterable[_T], ip_of: Callable[[_T], str]) -> _T:
-    """Returns the oldest link of the source that has the most links.
-
-    `links` must not be empty, and begins with the oldest.
-    """
+    """Returns the oldest link of the source that has the most links. `links` begins with the oldest."""
     by_source: dict[str, list[_T]] = {}
     for link in links:
         by_source.setdefault(source_of(ip_of(link)), []).append(link)

@@ -21,6 +21,5 @@ class Histogram:
         self.seconds = 0.0
 
     def add(self, seconds: float) -> None:
-        """Counts one time."""
         self.counts[bisect_left(BOUNDS, seconds)] += 1
         self.seconds += seconds

@@ -44,7 +44,6 @@ class OlderClients:
         self._reported[node_id] = (until, clients)
 
     def drop_outdated(self, now: float) -> None:
-        """Forgets the reports that were not repeated in time."""
         self._reported = {node_id: report for node_id, report in self._reported.items() if now < report[0]}
 
     def all(self, own_id: str) -> Iterator[tuple[str, ClientLevel]]:

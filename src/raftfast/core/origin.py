@@ -23,7 +23,6 @@ _KEPT = frozenset({"availability-zone", "client-ipv4", "client-ipv6", "nodename"
 
 
 def place_of(name: str) -> tuple[str, int]:
-    """Returns the host and the bus port in the name of a process."""
     host, _, port = name.rpartition(":")
     return host, int(port)
 
@@ -38,7 +37,6 @@ class PeerNames:
     listed: tuple[str, ...] = ()
 
     def targets(self) -> dict[str, tuple[str, int]]:
-        """Returns the address to dial for each name: name → (host, bus port)."""
         return {name: place_of(name) for name in self.listed}
 
 
@@ -57,7 +55,6 @@ class Identity:
 
     @property
     def text(self) -> str:
-        """`announced` as text."""
         return nodesconf.format_address(self.announced)
 
     @property

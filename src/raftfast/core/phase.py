@@ -42,7 +42,6 @@ class Phase(Enum):
 
 
 def phase_of(raft: Raft, sessions: Sessions, *, has_peers: bool) -> Phase:
-    """Returns the phase of a node that was started with or without `peers`."""
     if raft.standing is Standing.MEMBER:
         # A node with `peers` is never alone: it would found its cluster again under the same ids (PROTOCOL 8.1).
         is_alone = not has_peers and raft.is_alone and not sessions.has_applied_commands

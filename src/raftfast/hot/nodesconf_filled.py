@@ -71,7 +71,6 @@ def seal(start: int, salt: int, crc64: Crc64, *, extends: bool = False) -> bytes
 
 
 def is_seal(found: re.Match[bytes] | None, salt: int, crc64: Crc64) -> bool:
-    """Returns whether a match of `SEAL` is a seal of the file with this `salt`."""
     return found is not None and int(found[4], 16) == crc64(found[1], salt)
 
 

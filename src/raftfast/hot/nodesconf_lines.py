@@ -109,7 +109,6 @@ VARS_ORDER = tuple(_VARS)
 
 
 def _shown(token: bytes) -> str:
-    """Returns `token` for an error message: printable, and cut if it is long."""
     text = token[:48].decode("utf-8", "backslashreplace")
     printable = "".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text)
     return f"'{printable}{'…' if len(token) > 48 else ''}'"
@@ -313,10 +312,7 @@ _OpenSlots = tuple[tuple[int, str], ...]
 
 
 def _open_slots(migrating: Iterable[tuple[int, str]], importing: Iterable[tuple[int, str]]) -> list[_OpenSlots]:
-    """Returns both in ascending order, with one item for each slot.
-
-    The last item of a kind counts. A slot that is migrating is not importing.
-    """
+    """Returns both in ascending order. The last item of a slot counts, and a migrating slot is not importing."""
     leaving = dict(migrating)
     coming = dict(importing)
     kept = {slot: node_id for slot, node_id in coming.items() if slot not in leaving}

@@ -26,7 +26,6 @@ class FileParts:
         return cls(lambda start, stop: data[start:stop], len(data), part_bytes or len(data) or 1)
 
     def parts(self, start: int, stop: int) -> Iterator[bytes]:
-        """Yields the bytes from `start` to `stop`, at most `part_bytes` at a time."""
         for at in range(start, stop, self.part_bytes):
             yield self.read(at, min(at + self.part_bytes, stop))
 

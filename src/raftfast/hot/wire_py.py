@@ -282,14 +282,12 @@ class _Form(NamedTuple):
         return b" ".join(tokens)
 
     def raw(self, message: object, name: str) -> bytes:
-        """Returns a field that is sent unchanged. Raises ProtocolError if it is not bytes."""
         value = getattr(message, name)
         if type(value) is not bytes:
             raise self.error(f"{name} is not bytes")
         return value
 
     def frame(self, *parts: bytes) -> bytes:
-        """Returns the frame that has these parts as its payload."""
         length = _HEADER_BYTES + sum(map(len, parts))
         if length > _MAX_FRAME_LENGTH:
             raise self.error("the frame would be longer than 2^32-1 bytes")
@@ -351,10 +349,7 @@ def _encode_repl_offsets(form: _Form, message: ReplOffsets) -> bytes:
 
 
 def _canonical_entry(entry: bytes) -> bytes | None:
-    """Returns `<TYPE>[ <data>]` in canonical form, or None if the type is unknown.
-
-    The type is in upper case, and no blank follows it if there is no data.
-    """
+    """Returns `<TYPE>[ <data>]` with the type in upper case and no blank without data; None for an unknown type."""
     kind, _, data = entry.partition(b" ")
     kind = kind.upper()
     if kind not in _ENTRY_TYPES:

@@ -220,7 +220,6 @@ class CallQueue:
         self._answer = answer
         self.calls: OrderedDict[Call, None] = OrderedDict()
         self.impatient: OrderedDict[Call, None] = OrderedDict()
-        """Those of the calls that are not patient."""
         self.count = 0
         self.nbytes = 0
         self.dropped = 0
@@ -246,14 +245,12 @@ class CallQueue:
         return None
 
     def move(self, call: Call, batch: hot_batch.Batch, max_count: int) -> None:
-        """Moves commands of the call to the batch, until that has `max_count`."""
         count = len(call.commands)
         nbytes = call.nbytes
         call.move_to(batch, max_count - batch.count)
         self._remove(call, count - len(call.commands), nbytes - call.nbytes)
 
     def drop_given_up(self, call: Call, now: float) -> None:
-        """Drops the commands of the call for which nobody waits."""
         count = len(call.commands)
         nbytes = call.nbytes
         call.drop_given_up(now)
@@ -269,7 +266,6 @@ class CallQueue:
             self._end(call, count - len(call.commands), nbytes - call.nbytes)
 
     def fail(self, call: Call, error: Exception) -> None:
-        """Drops the commands of the call, and answers them with `error`."""
         count = len(call.commands)
         nbytes = call.nbytes
         token = call.give_up()

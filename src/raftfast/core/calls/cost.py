@@ -80,11 +80,9 @@ class Cost:
         """Whether the state machine times each command, and calls `on_slow`."""
 
     def time_kinds(self, machine: LeveledMachine) -> None:
-        """Lets `machine` report its slow commands, if it can."""
         self.has_kinds = machine.report_slow_commands(self.on_slow)
 
     def on_sample(self, count: int, seconds: float, processor_seconds: float) -> None:
-        """Takes the times of `count` commands of any kinds."""
         self.recent.add(count, seconds, seconds)
         self.processor.add(count, processor_seconds, seconds)
         if not self.has_kinds and (self.slow or seconds > count * SLOW_COMMAND):

@@ -1,7 +1,4 @@
-"""The entries of this node whose outcome is open, and the sessions that number them (PROTOCOL 6.3).
-
-A proposal is an entry with its identity. `proposals.py` decides when it is sent.
-"""
+"""The proposals of this node whose outcome is open, and the sessions that number them (PROTOCOL 6.3)."""
 
 from __future__ import annotations
 
@@ -56,18 +53,15 @@ class ClientSession:
         return self.next_sequence - self._oldest < window
 
     def take_sequence(self) -> int:
-        """Returns the next number and marks it as outstanding."""
         sequence = self.next_sequence
         self.next_sequence += 1
         self.outstanding.add(sequence)
         return sequence
 
     def done(self, sequence: int) -> None:
-        """Records that the entry with this number was answered or given up."""
         self.outstanding.discard(sequence)
 
     def key(self, sequence: int) -> bytes:
-        """Returns the key of this client's entry with that number."""
         return b"%b:%d" % (self._name, sequence)
 
     def propose(self, batch: hot_batch.Batch, now: float, deadline: float) -> Proposal:
@@ -129,7 +123,6 @@ class Proposal:
 
     @classmethod
     def of_batch(cls, key: bytes, batch: hot_batch.Batch, now: float, deadline: float) -> Proposal:
-        """Returns the proposal of a batch. That freezes the bytes of the batch."""
         proposal = cls(key, batch.entry(key), batch, deadline)
         proposal.nbytes = batch.nbytes
         proposal.count = batch.count
@@ -143,7 +136,6 @@ class PendingProposals:
     def __init__(self, intake: hot_batch.Intake, answer: Callable[[tuple[Any, Any, None]], object], pace: Pace) -> None:
         """`answer` gets (token, result, None) for each proposal that succeeds."""
         self.clients: list[ClientSession] = []
-        """The open sessions of this process."""
         self.times = Histogram()
         """How long batches of commands took until they were committed."""
         self.disruptions = 0
@@ -163,7 +155,6 @@ class PendingProposals:
         return iter(self._open)
 
     def add(self, proposal: Proposal) -> None:
-        """Adds an open proposal."""
         proposal._place = self._ended + len(self._open)
         proposal._busy_at = self._pace.busy_clock
         self._open[proposal] = None

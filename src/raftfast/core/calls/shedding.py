@@ -45,6 +45,5 @@ class Shedding:
 
 
 def _is_given_up(proposal: Proposal) -> bool:
-    """Returns whether most callers of an entry no longer wait."""
     futures = [each[0] if type(each) is tuple else each for each in proposal.token.waiters]
     return 2 * sum(future.done() for future in futures) > len(futures)

@@ -65,7 +65,6 @@ class Durability:
     # ------------------------------------------------------------------ storage jobs
 
     def __len__(self) -> int:
-        """Returns how many jobs are in flight."""
         return len(self._jobs)
 
     def begin(self, last_index: int, now: float) -> int:
@@ -92,7 +91,6 @@ class Durability:
         self._jobs = deque((min(last_index, index), issued_at) for last_index, issued_at in self._jobs)
 
     def is_slow(self, now: float, limit: float) -> bool:
-        """Returns whether the oldest job in flight was issued more than `limit` seconds ago."""
         return bool(self._jobs) and now - self._jobs[0][1] > limit
 
     def watch(self, now: float, timeout: float, overdue_index: int, *, has_memory: bool) -> bool:

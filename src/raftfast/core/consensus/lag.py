@@ -37,7 +37,6 @@ class Lag:
         self.next_sample_at = now + self._config.heartbeat_interval / 2
 
     def add_overdue(self, index: int) -> None:
-        """Records an index that was committed more than T ago."""
         self.overdue_index = max(self.overdue_index, index)
         self.highest_overdue = max(self.highest_overdue, index)
 
@@ -57,7 +56,6 @@ class Lag:
         return max((index for at, index in self._samples if at <= moment), default=self.overdue_index)
 
     def keeps_up(self, last_applied: int, now: float) -> bool:
-        """Returns whether a node that has applied `last_applied` is at most T behind."""
         if last_applied < self.overdue_index:
             return False
         oldest = now - self._config.node_timeout

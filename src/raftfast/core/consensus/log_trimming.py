@@ -67,7 +67,6 @@ class Trimming:
         return target if target > boundary else boundary
 
     def _applied_long_ago(self, boundary: int, now: float) -> int:
-        """Returns the highest index that was applied at least `trim_keep_time` ago."""
         samples = self._applied_at
         limit = now - self._config.trim_keep_time
         while len(samples) > 1 and samples[1][0] <= limit:

@@ -18,7 +18,6 @@ class ReadRounds:
         self._waiting: list[Any] = []
         self._in_flight: list[Any] = []
         self.is_in_flight = False
-        """Whether a round is waiting for its confirmation."""
         self.is_unsent = False
         """Whether the running round has not been sent to all members."""
         self.round = 0
@@ -31,11 +30,9 @@ class ReadRounds:
 
     @property
     def wants_round(self) -> bool:
-        """Whether reads are waiting and the next round may begin."""
         return bool(self._waiting) and not self._in_flight
 
     def begin(self, number: int, commit_index: int) -> None:
-        """Starts round `number` for all reads that are waiting."""
         self._in_flight = self._waiting
         self._waiting = []
         self.is_in_flight = self.is_unsent = bool(self._in_flight)

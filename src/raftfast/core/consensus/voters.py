@@ -36,8 +36,7 @@ def voter_change(line: bytes, founds: bool) -> tuple[bool, str] | None:
 
 
 def founds_at(index: int, voters: Set[str]) -> bool:
-    """Returns whether a join at `index` can be a founder's, which is so if every earlier line has added one of
-    `voters`."""
+    """Returns whether a join at `index` can be a founder's: every earlier line must have added one of `voters`."""
     return index == len(voters) + 1
 
 
@@ -63,7 +62,6 @@ class VoterHistory:
         self.last_founding_index = 0
 
     def on_appended(self, index: int, line: bytes) -> None:
-        """Records the line that was appended to the log at `index`."""
         if index == self.last_founding_index + 1 and line.split(b" ", 2)[1] == b"NODE_JOIN":
             self.last_founding_index = index
         before = self.current
@@ -76,7 +74,6 @@ class VoterHistory:
             self._changes.append((index, before))
 
     def on_truncated(self, index: int) -> None:
-        """Rolls the voter set back, because entries from `index` on were truncated."""
         while self._changes and self._changes[-1][0] >= index:
             self.current = self._changes.pop()[1]
         self.last_founding_index = min(self.last_founding_index, index - 1)
@@ -86,7 +83,6 @@ class VoterHistory:
         self._changes = [change for change in self._changes if change[0] > index]
 
     def newest_change(self) -> int:
-        """Returns the index of the newest recorded change; 0 if there is none."""
         return self._changes[-1][0] if self._changes else 0
 
     def removed_since(self, commit_index: int, node_id: str) -> bool:
@@ -99,5 +95,4 @@ class VoterHistory:
         return node_id in self.current
 
     def others(self, node_id: str) -> Set[str]:
-        """Returns the current voters except `node_id`."""
         return self.current - {node_id}

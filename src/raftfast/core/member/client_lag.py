@@ -21,7 +21,6 @@ class ClientLag:
         self._samples: deque[tuple[float, int]] = deque()
         self._term = 0
         self.committed = 0
-        """The commit index that was told last."""
 
     def add(self, offer: FeedOffer, polled_at: float, now: float) -> None:
         """Records the offer of a ready member, which answers the poll that left at `polled_at`.
@@ -42,5 +41,4 @@ class ClientLag:
         self._samples.clear()
 
     def keeps_up(self, last_applied: int, now: float) -> bool:
-        """Returns whether a client that has applied `last_applied` is at most T behind."""
         return any(index <= last_applied and now <= until for until, index in self._samples)

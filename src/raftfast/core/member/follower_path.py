@@ -37,14 +37,12 @@ class FollowerPath:
         self.notice_at = float("inf")
 
     def on_commands(self, now: float) -> PathOrders | None:
-        """Forwards this node's own commands to the leader."""
         raft = self._member.raft
         raft.now = now
         entries = self._member.proposals.take_unsent(raft.current_term, now)
         return None, [(self._to_leader, Propose(entry)) for entry in entries]
 
     def on_reads(self, now: float) -> PathOrders | None:
-        """Asks the leader to confirm the reads that wait."""
         if self._leader.is_valkey:
             return None
         barriers = self._barriers
@@ -76,7 +74,6 @@ class FollowerPath:
         return StoreJob(answer, message.prev_log_index + 1, message.lines), []
 
     def on_stored(self, ticket: int, now: float) -> PathOrders | None:
-        """Acknowledges to the leader what is durable now."""
         raft = self._member.raft
         raft.now = now
         raft.on_stored(ticket, now)
@@ -131,7 +128,6 @@ class ClientPath:
         self.valid_until = client.now + client.config.node_timeout / 2
 
     def on_commands(self, now: float) -> PathOrders | None:
-        """Sends the client's commands to its member."""
         client = self._client
         if client.request_link is None:  # the machine was suspended
             return None
@@ -140,7 +136,6 @@ class ClientPath:
         return None, [(self._link, Propose(entry)) for entry in entries]
 
     def on_reads(self, now: float) -> PathOrders | None:
-        """Asks the member to confirm the reads that wait."""
         client = self._client
         if client.request_link is None:
             return None
@@ -148,7 +143,6 @@ class ClientPath:
         return None, [(self._link, client.ask_for_reads())] if client.barriers.may_ask(now) else []
 
     def on_message(self, link: int, message: Message, now: float) -> PathOrders | None:
-        """Takes the next entries, or the answer to a read."""
         client = self._client
         if link != self._link or not client.try_take(message, now):
             return None

@@ -78,7 +78,6 @@ class LeaderPath:
 
     @property
     def notice_at(self) -> float:
-        """When members must be told the current commit index."""
         return self._leadership.notice_at
 
     def on_commands(self, now: float) -> PathOrders | None:
@@ -113,7 +112,6 @@ class LeaderPath:
         return StoreJob(ticket, first, message.lines), sends
 
     def on_message(self, link: int, message: Message, now: float) -> PathOrders | None:
-        """Counts an acknowledgement of a member. Passes any other message to `on_request`."""
         if type(message) is not AppendEntriesAck:
             return self.on_request(link, message, now)
         answering = self._answering.get(link)
@@ -128,7 +126,6 @@ class LeaderPath:
         return self._commit(now) if peer.match_index > self._raft.commit_index else NO_ORDERS
 
     def on_stored(self, ticket: int, now: float) -> PathOrders | None:
-        """Counts this node's own copy, which is durable now."""
         if self.is_joining and not self._may_append_joined():
             return None
         self._writes.end(ticket, now)
@@ -136,7 +133,6 @@ class LeaderPath:
         return self.append((), now) if self.is_joining else step
 
     def _commit(self, now: float) -> PathOrders | None:
-        """Commits what a majority has by now."""
         raft = self._raft
         raft.now = now
         before = raft.commit_index
@@ -158,7 +154,6 @@ class LeaderPath:
         return self.append(proposals.take_unsent(self._raft.current_term, now), now)
 
     def on_request(self, link: int, message: Message, now: float) -> PathOrders | None:
-        """Takes the commands and reads of a member."""
         peer = self._proposing.get(link)
         if type(message) is ReadIndex and peer is not None and message.number != NO_READ:
             return self._on_read_index(link, peer, message.number, now)

@@ -36,7 +36,6 @@ class Notices:
     # ------------------------------------------------------------------ sending
 
     def announce(self, notice: m.Module, now: float) -> None:
-        """Sends a notice to all members."""
         for info in self._links.outbound.values():
             if info.level >= since.CALLS:
                 self._links.send(info, notice, now)

@@ -115,10 +115,7 @@ class Peers:
         return NodeJoin(info.node_id, nodesconf.format_address(address), False)
 
     def invite(self, info: LinkInfo, now: float) -> None:
-        """Proposes the link's peer as a learner if it is free and knows its name (PROTOCOL 8.2).
-
-        The leader does so at the greeting, other members after T.
-        """
+        """Proposes a free peer that knows its name as a learner: a leader at once, others after T (PROTOCOL 8.2)."""
         context = self._context
         if not self._is_free(info) or (info.is_named and not self._stands_for_name(info)):
             return
@@ -177,7 +174,6 @@ class Peers:
                     self.members_changed = True
 
     def on_applied(self) -> None:
-        """Forgets the NODE_JOINs that are part of the applied state now."""
         index = self._context.raft.last_applied
         self.tail = {node_id: join for node_id, join in self.tail.items() if join[0] > index}
 

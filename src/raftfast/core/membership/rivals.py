@@ -79,7 +79,6 @@ class Rivals:
         return self._must_yield(now)
 
     def check(self, now: float) -> None:
-        """Raises StorageError if this node must yield to another cluster."""
         if self._must_yield(now):
             raise StorageError(self._fault(self.names(now)))
 

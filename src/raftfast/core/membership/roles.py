@@ -294,6 +294,5 @@ class Roles:
             self._pause_if_primary(_SHORTEST_PAUSE)
 
     def on_paused(self, info: LinkInfo, offset: int) -> None:
-        """Takes the primary's answer to `ask_for_pause`."""
         if info.node_id == self._context.state.primary_of(self._context.node_id):
             self.paused_at = offset

@@ -97,7 +97,6 @@ class Stamp(Entry):
 
     @classmethod
     def of(cls, random_id: str, revision: int = 0) -> Stamp:
-        """Returns a new stamp, given a new random id."""
         return cls(random_id[-STAMP_DIGITS:], revision)
 
 
@@ -257,7 +256,6 @@ def carries_commands(entry: bytes) -> bool:
 
 
 def opens_client(entry: bytes) -> bool:
-    """Returns whether an entry without its term is `APP <client-id>:0`, which opens a session."""
     return len(entry) == 46 and entry.startswith(b"APP ") and entry.endswith(b":0")
 
 
@@ -323,5 +321,4 @@ def _ranges(tokens: list[bytes]) -> tuple[tuple[int, int], ...]:
 
 
 def _show(token: bytes) -> str:
-    """Returns a token for an error message, shortened if it is long."""
     return repr(token if len(token) <= 48 else token[:45] + b"...")[1:]

@@ -43,7 +43,6 @@ class Lineage:
         return ",".join(f"{index}:{stamp}" for index, stamp in self.stamps)
 
     def with_stamp(self, index: int, stamp: str) -> Lineage:
-        """Returns the lineage after the entry at `index`, which has this stamp."""
         return Lineage((*self.stamps, (index, stamp))[-MAX_STAMPS:])
 
     def covers(self, index: int) -> bool:

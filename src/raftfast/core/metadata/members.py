@@ -85,7 +85,6 @@ def canonical_address(address: Address) -> tuple[Address, str | None]:
 
 
 def frozen(address: Address) -> Address:
-    """Returns an equal address whose fields cannot be changed."""
     return replace(address, aux=MappingProxyType(dict(address.aux)))
 
 

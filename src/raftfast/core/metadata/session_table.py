@@ -50,10 +50,7 @@ _pack_results = hot_batch.pack_results
 
 
 def stamped_id(random_id: str, commit_index: int, owner: str = "") -> str:
-    """Returns the id for a new session.
-
-    It begins with the last index that its process knows to be committed, and the `owner_tag` of its node.
-    """
+    """Returns the id for a new session. It begins with a committed index and the `owner_tag` of its node."""
     return f"{commit_index:0{_STAMP_DIGITS}x}{owner}{random_id[_STAMP_DIGITS + len(owner) :]}"
 
 
@@ -88,10 +85,7 @@ class EntryStatus(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Duplicate:
-    """The entry was applied before.
-
-    If `kept` is true, `result` is what its commands returned, packed. Otherwise the result is no longer available.
-    """
+    """The entry was applied before. If its answers are still `kept`, `result` has them, packed."""
 
     result: bytes | None
     kept: bool
@@ -250,8 +244,7 @@ class SessionTable:
         return max(self._sessions[client_id].greatest, IN_ORDER) + 1
 
     def begin(self, client_id: str | None, sequence: int, index: int, count: int) -> Any:
-        """Returns the number of the entry's first command if it must be applied now, or else what is known of the
-        entry.
+        """Returns the number of the entry's first command if it must be applied now, or else what is known of it.
 
         The numbers grow from one command to the next. As long as every entry has one command, they are the entries'
         indexes. They depend only on what is applied, so they are equal on every member (PROTOCOL 6.3).
@@ -295,8 +288,7 @@ class SessionTable:
                 self._evict_results(session)
 
     def revision_after(self, index: int) -> int:
-        """Returns the revision of the state after `index`, the last applied entry. Later commands get greater
-        numbers."""
+        """Returns the revision of the state whose last entry is `index`. Later commands get greater numbers."""
         return max(self.revision, index)
 
     def status_of(self, client_id: str, sequence: int) -> EntryStatus | Duplicate:
@@ -316,7 +308,6 @@ class SessionTable:
         return Duplicate(session.results[sequence], kept=True) if sequence in session.results else _RESULT_DROPPED
 
     def last_index(self, client_id: str) -> int | None:
-        """Returns the index of a session's last entry, or None if the session is not open."""
         session = self._sessions.get(client_id)
         return None if session is None else session.last_index
 
@@ -327,8 +318,7 @@ class SessionTable:
         return client_id in self._closed or (self.floor > 0 and _stamp_of(client_id, index) < self.floor)
 
     def open(self, client_id: str, index: int, level: int = 1) -> bool:
-        """Applies `<client-id>:0` and returns whether it opened a session. If there are too many then, the oldest is
-        closed.
+        """Applies `<client-id>:0` and returns whether it opened a session. If there are too many, it closes the oldest.
 
         A closed session is not opened again: the entry may be a copy of the original opening, and commands that were
         already applied would then be applied again. Below level 3, the table remembers as many closed sessions as may
@@ -361,8 +351,7 @@ class SessionTable:
             self._closed.popitem(last=False)
 
     def touch(self, client_id: str, index: int) -> None:
-        """Marks the client's session as used by the entry at `index`, which applies nothing. Ignores unknown
-        clients."""
+        """Marks the client's session, if it is open, as used by the entry at `index`, which applies nothing."""
         session = self._sessions.get(client_id)
         if session is not None:
             session.last_index = index
@@ -394,7 +383,6 @@ class SessionTable:
         session.greatest += ahead
 
     def _evict_results(self, session: SessionRecord) -> None:
-        """Drops the oldest results until the others fit."""
         results = session.results
         while session.result_bytes > self._max_result_bytes:
             oldest = next(iter(results))

@@ -76,7 +76,6 @@ def parse_nodes(
 
 
 def split_level(nodes: bytes) -> tuple[int, bytes]:
-    """Returns the level of a snapshot, and its node lines."""
     level, _, lines = _split_head(nodes)
     return level, lines
 

@@ -67,12 +67,10 @@ class Verdict:
 
     @property
     def success(self) -> bool:
-        """Whether the proposer is told that the entry succeeded."""
         return self.kind is VerdictKind.VALID or self.kind is VerdictKind.HOLDS
 
     @property
     def error(self) -> Rejected | None:
-        """The error for the proposer; None after a success."""
         if self.success:
             return None
         return Conflict(self.reason) if self.kind is VerdictKind.CONFLICT else Rejected(self.reason)
@@ -84,8 +82,7 @@ HOLDS: Final = Verdict(VerdictKind.HOLDS)
 
 @dataclass(frozen=True, slots=True)
 class _Effect:
-    """The effect of a valid entry: new or replaced members, one forgotten member, shards whose epoch grows, a new
-    level, and a new stamp."""
+    """The effect of a valid entry. `members` are new or replaced, and the epochs of the `bumped` shards grow."""
 
     members: tuple[ClusterMember, ...] = ()
     forgotten: str | None = None
@@ -121,8 +118,7 @@ class ClusterState(Metadata):
         self.lineage = Lineage()
 
     def view(self) -> ClusterView:
-        """Returns a read-only view of the current state. It copies a dictionary if anything has changed since the last
-        view."""
+        """Returns a read-only view of the current state. It copies a dictionary if the state has changed."""
         if self._view is None:
             self._view = ClusterView(self._nodes.copy(), self._epochs, self._voters, self._level)
         return self._view
@@ -168,7 +164,6 @@ class ClusterState(Metadata):
         return VALID
 
     def copy(self) -> ClusterState:
-        """Returns an independent copy. It copies three dictionaries and shares the members."""
         other = ClusterState()
         other._nodes = self._nodes.copy()
         other._epochs = self._epochs.copy()
@@ -478,8 +473,7 @@ def _conflict(state: ClusterState, shard_id: str, epoch: int) -> Verdict:
 
 @lru_cache(maxsize=1024)
 def _parse_stored_address(text: str) -> tuple[Address, str | None] | Verdict:
-    """Returns an entry's address in its stored form, and its shard-id. Cached, because entries are checked more than
-    once."""
+    """Returns an entry's address in its stored form, and its shard-id. Cached: entries are checked more than once."""
     try:
         address, shard_id = canonical_address(nodesconf.parse_address(text))
         return frozen(address), shard_id

@@ -180,8 +180,7 @@ class ClusterView(Metadata):
 
     @property
     def shards(self) -> Mapping[str, tuple[str, ...]]:
-        """The ids of each shard's nodes, by shard id. Both are in ascending order, except that the primary comes
-        first."""
+        """The ids of each shard's nodes, by shard id. Both are in ascending order, but the primary comes first."""
         if self._shards is None:
             ranked = sorted(self._nodes.values(), key=lambda m: (m.shard_id, m.primary_id is not None, m.id))
             shards: dict[str, tuple[str, ...]] = {}

@@ -200,7 +200,6 @@ class PendingChanges:
         return [change.entry for change in due]
 
     def forward(self, info: LinkInfo, now: float) -> None:
-        """Sends the entries that are due on the link to the leader."""
         raft = self._context.raft
         for change in self._take_due(info, now):
             is_guarded = bool(change.callers) and not info.is_valkey
@@ -305,12 +304,10 @@ class PendingChanges:
         return VerdictKind.CONFLICT in (state.check(entry).kind, state.check_epochs(entry).kind)
 
     def on_unchanged(self, entry: bytes, index: int) -> None:
-        """Handles UNCHANGED: the entry succeeds when `index` is applied."""
         if entry in self._open:
             self._unchanged[self._open[entry]] = index
 
     def complete_unchanged(self) -> None:
-        """Answers the callers whose UNCHANGED has an index that is applied by now."""
         for change, index in list(self._unchanged.items()):
             if index <= self._context.raft.last_applied:
                 self.complete(change.entry, None)

@@ -28,8 +28,7 @@ _MAX_OUTSTANDING = 4
 
 
 class RemoteRead(NamedTuple):
-    """A READ_INDEX from another member, and the link for the answer. Local reads are identified by their number
-    alone."""
+    """A READ_INDEX from another member, and the link for the answer. A local read is only its number."""
 
     peer: str
     number: int
@@ -68,7 +67,6 @@ class Barriers:
         self._not_before = 0.0
 
     def gather(self, now: float) -> None:
-        """Moves new reads to those that wait to be sent."""
         for reads in self.intake.take_batches():
             self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout, False))
 
@@ -144,12 +142,10 @@ class Barriers:
             self._fail_until(now, now, lambda is_confirmed: _late_read(is_confirmed or is_behind))
 
     def fail_all(self, error: Exception) -> None:
-        """Answers all reads with an error, because the node is closed or reset."""
         self.intake.is_held = True
         self._fail_until(float("inf"), 0.0, lambda is_confirmed: error)
 
     def _fail_until(self, deadline: float, now: float, error: Callable[[bool], Exception]) -> None:
-        """Answers the reads whose time is over at `deadline` with `error(is_confirmed)`."""
 
         def live(batch: list[_Waiting], *, is_confirmed: bool = False) -> list[_Waiting]:
             for read in batch:
@@ -179,7 +175,6 @@ class ReadRequests:
         return info is not None and not info.is_valkey
 
     def send(self, now: float) -> None:
-        """Asks for the reads that wait, if a leader can be asked."""
         barriers = self._barriers
         raft = self._context.raft
         barriers.gather(now)
@@ -214,7 +209,6 @@ class ReadRequests:
         self._barriers.on_refused(number, self._context.now + self._context.config.heartbeat_interval)
 
     def on_request(self, info: LinkInfo, number: int) -> None:
-        """Takes the READ_INDEX of another member."""
         context = self._context
         raft = context.raft
         peer = info.node_id or ""
