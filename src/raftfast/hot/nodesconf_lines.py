@@ -401,9 +401,8 @@ def _slot_words(node: NodeRecord) -> list[bytes]:
             raise ParseError(f"slots {first}-{last} are in reverse order")
     words = [b"%d" % first if first == last else b"%d-%d" % (first, last) for first, last in _merged(slots)]
     migrating, importing = _open_slots(_pairs(node.migrating, "migrating"), _pairs(node.importing, "importing"))
-    items = [(slot, b">", node_id) for slot, node_id in migrating] + [
-        (slot, b"<", node_id) for slot, node_id in importing
-    ]
+    items = [(slot, b">", node_id) for slot, node_id in migrating]
+    items += [(slot, b"<", node_id) for slot, node_id in importing]
     for slot, arrow, node_id in sorted(items):
         checked = _check_id(_bytes(node_id, "node id"), "node id")
         words.append(b"[%b-%b-%b]" % (_digits(slot, SLOTS - 1, "slot"), arrow, checked))

@@ -315,16 +315,16 @@ def _decode_repl_offsets(form: _Form, line: bytes, body: bytes | None) -> Messag
     tokens = line.split(b" ")[1:]
     if not tokens or len(tokens) % 2:
         raise form.error("the tokens must be pairs of id and offset")
-    offsets = []
-    for position in range(0, len(tokens), 2):
-        node_id = _ID.read(tokens[position])
-        offset = _SIGNED.read(tokens[position + 1])
-        if node_id is None:
-            raise form.error(f"id {_ID.wrong}")
-        if offset is None:
-            raise form.error(f"offset {_SIGNED.wrong}")
-        offsets.append((node_id, offset))
-    return ReplOffsets(tuple(offsets))  # type: ignore[arg-type]
+    pairs = zip(tokens[::2], tokens[1::2], strict=True)
+    return ReplOffsets(tuple(_checked_offset(form, _ID.read(first), _SIGNED.read(second)) for first, second in pairs))
+
+
+def _checked_offset(form: _Form, node_id: object, offset: object) -> tuple[Any, Any]:
+    if node_id is None:
+        raise form.error(f"id {_ID.wrong}")
+    if offset is None:
+        raise form.error(f"offset {_SIGNED.wrong}")
+    return node_id, offset
 
 
 def _encode_repl_offsets(form: _Form, message: ReplOffsets) -> bytes:
@@ -334,14 +334,7 @@ def _encode_repl_offsets(form: _Form, message: ReplOffsets) -> bytes:
     for pair in message.offsets:
         if type(pair) is not tuple or len(pair) != 2:
             raise form.error("the tokens must be pairs of id and offset")
-        node_id, offset = pair
-        id_token = _ID.write(node_id)
-        offset_token = _SIGNED.write(offset)
-        if id_token is None:
-            raise form.error(f"id {_ID.wrong}")
-        if offset_token is None:
-            raise form.error(f"offset {_SIGNED.wrong}")
-        tokens += id_token, offset_token
+        tokens += _checked_offset(form, _ID.write(pair[0]), _SIGNED.write(pair[1]))
     return form.frame(b" ".join(tokens))
 
 

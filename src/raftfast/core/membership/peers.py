@@ -165,13 +165,11 @@ class Peers:
         """Reads new log lines, so that the nodes they name are known at once."""
         for index, line in self._context.raft.log.cluster_lines(first, end):
             if line.split(b" ", 2)[1] == b"NODE_JOIN":
-                try:
+                with suppress(EntryError):  # it will have no effect, which is reported when it is applied
                     entry = parse_entry(line.split(b" ", 1)[1])
-                except EntryError:
-                    continue  # it will have no effect, which is reported when it is applied
-                if isinstance(entry, NodeJoin):
-                    self.tail[entry.node_id] = (index, nodesconf.parse_address(entry.address))
-                    self.members_changed = True
+                    if isinstance(entry, NodeJoin):
+                        self.tail[entry.node_id] = (index, nodesconf.parse_address(entry.address))
+                        self.members_changed = True
 
     def on_applied(self) -> None:
         index = self._context.raft.last_applied

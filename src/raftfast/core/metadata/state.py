@@ -176,7 +176,10 @@ class ClusterState(Metadata):
         if isinstance(entry, NodeJoin) and entry.voter and index != len(self._voters) + 1:
             # not a founder's join, so it adds a learner; `consensus.voters` has the same rule
             entry = replace(entry, voter=False)
-        return _RULES[type(entry)](self, entry)
+        try:
+            return _RULES[type(entry)](self, entry)
+        except Rejected as error:
+            return _rejected(str(error))
 
     def _apply_change(self, index: int, change: _Effect) -> None:
         """Applies a change. This is the only place where the state changes."""
@@ -255,10 +258,10 @@ class ClusterState(Metadata):
             raise InvariantViolation("5: the voters do not match the members' voter flags")
 
 
-# The rules: one function per entry type. Each returns either the change or the reason why nothing changes. All check in
-# the same order. First comes whether the entry already holds: that is a success, so a proposal may be sent twice. Then
-# come whether the nodes are known, whether the shards' epochs are current, and everything else. Because of this order,
-# a refusal caused by a changed shard is a conflict, which may be retried.
+# The rules: one function per entry type. Each returns the change or why nothing changes, or raises Rejected. All check
+# in the same order. First comes whether the entry already holds: that is a success, so a proposal may be sent twice.
+# Then come whether the nodes are known, whether the shards' epochs are current, and everything else. Because of this
+# order, a refusal caused by a changed shard is a conflict, which may be retried.
 
 
 def _stamp(state: ClusterState, entry: Stamp) -> _Effect | Verdict:
@@ -268,10 +271,7 @@ def _stamp(state: ClusterState, entry: Stamp) -> _Effect | Verdict:
 def _node_join(state: ClusterState, entry: NodeJoin) -> _Effect | Verdict:
     # PROTOCOL 10: a NODE_JOIN of a known node changes its address, but never takes its vote away. Only founders join as
     # voters.
-    parsed = _parse_stored_address(entry.address)
-    if isinstance(parsed, Verdict):
-        return parsed
-    address, shard_id = parsed
+    address, shard_id = _parse_stored_address(entry.address)
     known = state._nodes.get(entry.node_id)
     if known is not None:
         joined = replace(known, address=address, voter=known.voter or entry.voter)
@@ -297,9 +297,7 @@ def _node_forget(state: ClusterState, entry: NodeForget) -> _Effect | Verdict:
 
 
 def _add_voter(state: ClusterState, entry: AddVoter) -> _Effect | Verdict:
-    member = state._nodes.get(entry.node_id)
-    if member is None:
-        return _unknown(entry.node_id)
+    member = _known(state, entry.node_id)
     return HOLDS if member.voter else _Effect((replace(member, voter=True),))
 
 
@@ -314,18 +312,11 @@ def _del_voter(state: ClusterState, entry: DelVoter) -> _Effect | Verdict:
 
 def _slot_change(state: ClusterState, entry: SlotChange) -> _Effect | Verdict:
     wanted = bits_of(entry.ranges)
-    source = target = None
-    if entry.target_id is not None:
-        target = state._nodes.get(entry.target_id)
-        if target is None:
-            return _unknown(entry.target_id)
+    target = None if entry.target_id is None else _known(state, entry.target_id)
     owned_by_target = state.assigned_bits() ^ ALL_SLOTS if target is None else target.slot_bits
     if wanted & ~owned_by_target == 0:
         return HOLDS
-    if entry.source_id is not None:
-        source = state._nodes.get(entry.source_id)
-        if source is None:
-            return _unknown(entry.source_id)
+    source = None if entry.source_id is None else _known(state, entry.source_id)
     for side, epoch in ((source, entry.source_epoch), (target, entry.target_epoch)):
         if side is not None and state.is_stale_epoch(side.shard_id, epoch):
             return _conflict(state, side.shard_id, epoch)
@@ -341,14 +332,10 @@ def _slot_change(state: ClusterState, entry: SlotChange) -> _Effect | Verdict:
 
 
 def _set_replica_of(state: ClusterState, entry: SetReplicaOf) -> _Effect | Verdict:
-    replica = state._nodes.get(entry.replica_id)
-    if replica is None:
-        return _unknown(entry.replica_id)
+    replica = _known(state, entry.replica_id)
     primary = None
     if entry.primary_id is not None:
-        primary = state._nodes.get(entry.primary_id)
-        if primary is None:
-            return _unknown(entry.primary_id)
+        primary = _known(state, entry.primary_id)
         primary = state._nodes.get(primary.primary_id or "", primary)  # it may have failed over by now
     primary_id = None if primary is None else primary.id
     holds = replica.primary_id == primary_id and replica.shard_id == entry.target_shard
@@ -378,10 +365,8 @@ def _set_replica_of(state: ClusterState, entry: SetReplicaOf) -> _Effect | Verdi
 
 
 def _failover(state: ClusterState, entry: Failover) -> _Effect | Verdict:
-    replica = state._nodes.get(entry.replica_id)
-    old = state._nodes.get(entry.primary_id)
-    if replica is None or old is None:
-        return _unknown(entry.primary_id if old is None else entry.replica_id)
+    old = _known(state, entry.primary_id)
+    replica = _known(state, entry.replica_id)
     if replica.is_primary and replica.shard_id == entry.shard_id and old.primary_id == replica.id:
         return HOLDS
     if state.is_stale_epoch(entry.shard_id, entry.shard_epoch):
@@ -400,22 +385,14 @@ def _failover(state: ClusterState, entry: Failover) -> _Effect | Verdict:
 
 
 def _node_info(state: ClusterState, entry: NodeInfo) -> _Effect | Verdict:
-    member = state._nodes.get(entry.node_id)
-    if member is None:
-        return _unknown(entry.node_id)
-    parsed = _parse_stored_address(entry.address)
-    if isinstance(parsed, Verdict):
-        return parsed
-    # The whole address is replaced, so fields that the entry does not name are dropped (NODESCONF 1.2). The shard
-    # stays.
-    changed = replace(member, address=parsed[0], nofailover=entry.nofailover)
+    member = _known(state, entry.node_id)
+    # The shard stays, but the whole address is replaced: fields that the entry lacks are dropped (NODESCONF 1.2).
+    changed = replace(member, address=_parse_stored_address(entry.address)[0], nofailover=entry.nofailover)
     return HOLDS if changed == member else _Effect((changed,))
 
 
 def _fail_or_recover(state: ClusterState, entry: NodeFail | NodeRecover) -> _Effect | Verdict:
-    member = state._nodes.get(entry.node_id)
-    if member is None:
-        return _unknown(entry.node_id)
+    member = _known(state, entry.node_id)
     failed = isinstance(entry, NodeFail)
     return HOLDS if member.failed == failed else _Effect((replace(member, failed=failed),))
 
@@ -462,8 +439,10 @@ def _rejected(reason: str) -> Verdict:
     return Verdict(VerdictKind.REJECTED, reason)
 
 
-def _unknown(node_id: str) -> Verdict:
-    return Verdict(VerdictKind.REJECTED, f"node {node_id} is not known")
+def _known(state: ClusterState, node_id: str) -> ClusterMember:
+    if node_id not in state._nodes:
+        raise Rejected(f"node {node_id} is not known")
+    return state._nodes[node_id]
 
 
 def _conflict(state: ClusterState, shard_id: str, epoch: int) -> Verdict:
@@ -472,10 +451,10 @@ def _conflict(state: ClusterState, shard_id: str, epoch: int) -> Verdict:
 
 
 @lru_cache(maxsize=1024)
-def _parse_stored_address(text: str) -> tuple[Address, str | None] | Verdict:
+def _parse_stored_address(text: str) -> tuple[Address, str | None]:
     """Returns an entry's address in its stored form, and its shard-id. Cached: entries are checked more than once."""
     try:
         address, shard_id = canonical_address(nodesconf.parse_address(text))
         return frozen(address), shard_id
     except (ParseError, EntryError) as error:
-        return _rejected(f"bad address: {error}")
+        raise Rejected(f"bad address: {error}") from error
