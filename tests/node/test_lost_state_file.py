@@ -1,4 +1,4 @@
-"""The error for a lost `app-…` file names a way out, and that way brings the data back."""
+"""A node refuses a folder that has lost a file. The error names a way out, and that way brings the data back."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftfast import Config, Node, StorageError
+from raftfast import Config, Node, State, StorageError, command
 from raftfast.cli import run as run_command
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.runtime import storage
@@ -40,6 +40,38 @@ async def test_lone_member_comes_back_from_a_backup(damage: str, tmp_path: Path)
     assert run_command(["restore", str(tmp_path / "backup"), "--dir", str(folder)]) == 0
     async with Node(folder) as node:
         assert node.dict("users", int)["ann"] == 8
+
+
+class Seats(State):
+    sold: int = 0
+
+    @command
+    def sell(self) -> None:
+        self.sold += 1
+
+
+@pytest.mark.parametrize("mode", ["member", "auto"])
+@pytest.mark.parametrize(("left", "gone"), [("raftfast.member", "raftfast.code"), ("raftfast.code", "raftfast.member")])
+async def test_log_that_is_lost_before_the_first_snapshot_is_noticed(
+    mode: str, left: str, gone: str, tmp_path: Path
+) -> None:
+    folder = tmp_path / "data"
+    node = Node(folder, state=Seats())
+    await node.start()
+    await node.state.sell()
+    await node.abort()
+    for file in (folder / "nodes.conf", folder / gone, *folder.glob("app-*")):
+        file.unlink()
+    with pytest.raises(StorageError, match=f"nodes.conf is missing, but {left} shows"):
+        await Node(folder, mode=mode, state=Seats()).start()
+    assert not (folder / "nodes.conf").exists()
+
+
+async def test_folder_of_a_start_that_stored_nothing_is_new(tmp_path: Path) -> None:
+    storage.Storage.open(tmp_path, claims=True)[0].close()
+    async with Node(tmp_path, state=Seats()) as node:
+        await node.state.sell()
+        assert node.state.sold == 1
 
 
 @pytest.mark.slow

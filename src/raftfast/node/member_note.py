@@ -12,10 +12,9 @@ from typing import NamedTuple
 from raftfast.core.member import FeedClient
 from raftfast.runtime.background import repeat
 from raftfast.runtime.engine import Engine
+from raftfast.runtime.storage.folder import NOTE_NAME
 
 __all__ = ["Note", "keep_following", "leave_note", "prefer_member", "read_note"]
-
-_NAME = "raftfast.member"
 
 _POLL_SECONDS = 0.2
 
@@ -35,7 +34,7 @@ class Note(NamedTuple):
 def read_note(directory: str) -> Note | None:
     """Returns the note in a folder, or None if it has no valid one. Blocks."""
     try:
-        with open(os.path.join(directory, _NAME), encoding="utf-8") as file:
+        with open(os.path.join(directory, NOTE_NAME), encoding="utf-8") as file:
             node_id, host, port, program, *_ = json.load(file)
         return Note(str(node_id), str(host), int(port), str(program))
     except (OSError, TypeError, ValueError):
@@ -45,7 +44,7 @@ def read_note(directory: str) -> Note | None:
 async def leave_note(engine: Engine, directory: str, host: str, port: int, program: str) -> None:
     """Writes the note of a member, unless it is there. If that fails, others still find the member by its address."""
     note = Note(engine.member.node_id, _LOOPBACK.get(host, host), port, program)
-    path = os.path.join(directory, _NAME)
+    path = os.path.join(directory, NOTE_NAME)
 
     def write() -> None:
         # Workers that find a note trust the lock, so a folder that was removed gets its lock first.

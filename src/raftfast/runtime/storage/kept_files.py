@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from .backup_file import BackupHead, BackupWriter
 from .disk import Disk, error_at, write_all
+from .folder import CODE_NAME
 from .snapshot_files import SnapshotFile
 
 __all__ = ["KeptFiles"]
@@ -19,7 +20,7 @@ class KeptFiles:
 
     def __init__(self, directory: str) -> None:
         self._directory = os.path.abspath(directory)
-        self._code = os.path.join(self._directory, "raftfast.code")
+        self._code = os.path.join(self._directory, CODE_NAME)
         self._disk = Disk()
 
     def read_code(self) -> bytes:
