@@ -23,6 +23,7 @@ from raftfast import COMPILED, Node, nodesconf
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.net.cipher import Cipher
 from real_nodes import settled
+from stored_file import check_file
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason="only the compiled thread can be offloaded")
 
@@ -93,7 +94,7 @@ async def compare_files(engines: list[Engine]) -> None:
     for engine in engines:
         await settled(engine)
         storage = engine.driver.storage
-        storage.check()
+        check_file(storage)
         assert storage.is_filled
         assert storage.last_index == engine.member.raft.log.last_index
         entries.update(nodesconf.parse(Path(storage.path).read_bytes()).entries)

@@ -12,6 +12,7 @@ import os
 import secrets
 import time
 from collections.abc import Iterable, Set
+from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import chain
 from pathlib import Path
@@ -47,7 +48,7 @@ from raftfast.runtime.storage import (
     refusal_of,
     refuse_if_lost,
 )
-from raftfast.runtime.storage.disk import error_at
+from raftfast.runtime.storage.disk import errors_at
 
 __all__ = [
     "Recovery",
@@ -126,9 +127,8 @@ def restore(file: str, directory: str, disk: Disk | None = None) -> Restored:
 
     Raises StorageError if the backup is damaged or the folder has the files of a node. Nothing is restored then.
     """
-    backup = BackupFile(file, disk)
-    head = backup.head
-    try:
+    with closing(BackupFile(file, disk)) as backup:
+        head = backup.head
         try:
             state = state_of(backup.nodes)
             pieces = renumbered(backup.app_pieces(), head.index, time.time()) if backup.has_app and head.index else None
@@ -154,8 +154,6 @@ def restore(file: str, directory: str, disk: Disk | None = None) -> Restored:
             raise
         storage.close()
         return Restored(identity.node_id, identity.shard_id, head.index, state.assigned())
-    finally:
-        backup.close()
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,12 +285,10 @@ def recover(directory: str, disk: Disk | None = None) -> tuple[Recovery, str]:
     disk = disk or Disk()
     plan_of_folder(directory)  # raises before anything is opened for writing
     path = os.path.join(directory, CONF_NAME)
-    try:
+    with errors_at(path):
         before = Path(path).read_bytes()
-    except OSError as error:
-        raise error_at(path, error) from error
     storage, loaded = Storage.open(directory, disk=disk, check=plan_recovery)
-    try:
+    with closing(storage):
         if loaded.conf is None or loaded.stored is None:
             raise StorageError(f"{storage.path} is empty")
         plan = plan_recovery(loaded.conf)
@@ -307,5 +303,3 @@ def recover(directory: str, disk: Disk | None = None) -> tuple[Recovery, str]:
         lines = [b"%d %s" % (term, entry.encode()) for entry in entries]
         storage.append(None, None, storage.last_index + 1, lines)
         return plan, copy
-    finally:
-        storage.close()

@@ -23,6 +23,7 @@ from raftfast.hot.nodesconf_filled import SECTOR_BYTES
 from raftfast.records import HardState, NodeRecord, StoredState
 from raftfast.runtime.storage import Disk, Storage
 from raftfast.testing.world.power_cut import PAGE_BYTES, during_truncation
+from stored_file import check_file
 
 LOCK = "raftfast.lock"
 MY_ID, OTHER_ID, THIRD_ID = "a" * 40, "b" * 40, "c" * 40
@@ -362,13 +363,13 @@ def facts_of(folder: Path | str, disk: Disk | None = None) -> Facts:
     try:
         if loaded.conf is None:
             return None
-        storage.check()
+        check_file(storage)
         app = None if loaded.app is None else b"".join(storage.read_app(loaded.app))
         entries = tuple(entry for _, _, entry in loaded.conf.entries)
         stored = loaded.stored
         assert stored is not None
         storage.append(None, None, storage.last_index + 1, [line(loaded.hard_state.current_term, "goes on")])
-        storage.check()
+        check_file(storage)
         return loaded.hard_state, stored.last_applied, stored.snapshot_term, app, entries
     finally:
         storage.close()

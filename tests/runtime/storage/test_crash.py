@@ -35,6 +35,7 @@ from raftfast.errors import StorageError
 from raftfast.hot import nodesconf
 from raftfast.records import AppFile, HardState
 from raftfast.runtime.storage import Storage, old_files
+from stored_file import check_file
 
 pytestmark = pytest.mark.medium
 
@@ -170,7 +171,7 @@ def faults(
 
     `counts` says after how many notes to crash. None means after each. `sample` chooses among the folders of one crash.
     """
-    run.storage.check()
+    check_file(run.storage)
     run.storage.close()
     seen: dict[frozenset[tuple[str, bytes]], Facts | StorageError] = {}
     cuts = range(len(run.disk.notes) + 1) if counts is None else counts
@@ -405,7 +406,7 @@ def play(run: Run, steps: list[tuple]) -> None:
             run.append(hard, position, what)
         else:
             run.rewrite(position, hard, what)
-        run.storage.check()
+        check_file(run.storage)
 
 
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

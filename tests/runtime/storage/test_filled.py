@@ -25,6 +25,7 @@ from raftfast.hot.nodesconf_filled import MAX_FILLER_BYTES, SEAL_BYTES, SECTOR_B
 from raftfast.records import HardState
 from raftfast.runtime.storage import CONF_NAME, Storage, inspect, repair_tail
 from raftfast.testing.world.power_cut import after_power_cut
+from stored_file import check_file
 from twins import IMPLEMENTATIONS, load_twin
 
 Content = tuple[HardState, tuple[bytes, ...]]
@@ -76,7 +77,7 @@ class Log:
         new = tuple(b"%d APP - %b" % (self.hard.current_term, command) for command in commands)
         first = self.storage.stored_index + len(kept) + 1
         self.storage.append(self.hard, first, first, new)
-        self.storage.check()
+        check_file(self.storage)
         self.lines = kept + new
         before, after = self.disk.synced[-2:]
         allowed = [(old, kept), *((self.hard, kept + new[:count]) for count in range(len(new) + 1))]
@@ -85,7 +86,7 @@ class Log:
     def rewrite(self, advance: int) -> None:
         index = self.storage.stored_index + advance
         self.storage.rewrite(state_of(index, 1, is_filled=True), index)
-        self.storage.check()
+        check_file(self.storage)
         self.lines = self.lines[advance:]
 
 
@@ -330,7 +331,7 @@ def test_most_writes_do_not_change_the_size_of_the_file(tmp_path):
         sizes.add(os.path.getsize(storage.path))
         assert max(sizes) - storage.end[1] < min(storage.end[1], MAX_FILLER_BYTES) + 4096
     assert len(sizes) < 12
-    storage.check()
+    check_file(storage)
     storage.close()
 
 
@@ -413,7 +414,7 @@ def test_filling_a_file_keeps_its_content_and_makes_older_releases_refuse_it(tmp
     storage.append(HardState(2, MY_ID), None, 1, [line(1), line(2)])
     assert b"needs-raftfast" not in (tmp_path / CONF_NAME).read_bytes()
     storage.fill_ahead()
-    storage.check()
+    check_file(storage)
     storage.close()
     assert b"needs-raftfast-0.3" in (tmp_path / CONF_NAME).read_bytes()
     assert facts_of(tmp_path) == (HardState(2, MY_ID), 0, 0, None, (line(1), line(2)))

@@ -36,6 +36,7 @@ from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredSt
 from raftfast.runtime.storage import Storage, app_of, copy_aside, inspect
 from raftfast.runtime.storage.disk import Disk
 from raftfast.runtime.storage.folder import Folder, refuse_if_in_use
+from stored_file import check_file
 
 VECTORS = Path(__file__).resolve().parents[2] / "vectors" / "nodesconf"
 FIRST = HardState(1, MY_ID)
@@ -114,7 +115,7 @@ def test_append_is_one_write_and_one_fdatasync(tmp_path):
     disk.calls.clear()
     storage.append(HardState(2, None), None, 1, [line(2, f"e{n}") for n in range(100)])
     assert disk.calls == ["pwrite", "fdatasync"]
-    storage.check()
+    check_file(storage)
     storage.close()
 
 
@@ -134,7 +135,7 @@ def test_entries_votes_and_terms_survive_a_restart(tmp_path):
     storage.append(HardState(3, None), None, 3, [])
     storage.append(HardState(3, OTHER_ID), None, 3, [line(3, "c")])
     storage.append(HardState(4, None), None, 4, [])
-    storage.check()
+    check_file(storage)
     assert (storage.last_index, storage.stored_index) == (3, 0)
     storage.close()
     assert facts_of(tmp_path) == (HardState(4, None), 0, 0, None, (*entries("a", "b"), line(3, "c")))
@@ -150,7 +151,7 @@ def test_opening_a_folder_folds_the_file_into_one_vars_line(tmp_path):
     assert loaded.hard_state == HardState(8, OTHER_ID)
     assert (tmp_path / "nodes.conf").read_bytes().count(b"vars ") == 1
     assert storage.log_bytes == 0
-    storage.check()
+    check_file(storage)
     storage.close()
 
 
@@ -158,7 +159,7 @@ def test_app_data_with_any_bytes_is_the_same_after_a_restart(tmp_path):
     data = bytes(byte for byte in range(256) if byte not in b"\n\\") + b"\\\\ \\n  log vars\r"
     storage = opened(tmp_path)
     storage.append(None, None, 1, [b"1 APP - " + data, b"1 NOOP"])
-    storage.check()
+    check_file(storage)
     storage.close()
     facts = facts_of(tmp_path)
     assert facts is not None
@@ -228,7 +229,7 @@ def test_invalid_append_raises_an_error_and_changes_nothing(tmp_path, case):
     assert storage.failed is None
     assert (tmp_path / "nodes.conf").read_bytes() == before
     storage.append(None, None, 4, [line(1, "e4")])
-    storage.check()
+    check_file(storage)
     storage.close()
 
 
@@ -259,9 +260,9 @@ def test_writer_makes_the_same_calls_and_bytes_as_append(tmp_path):
             else:
                 storage.append(None, None, index, entries(*names))
         assert disk.calls[:4] == ["pwrite", "fdatasync"] * 2
-        storage.check()
+        check_file(storage)
         storage.append(HardState(2, OTHER_ID), 6, 6, [line(2, "h")])
-        storage.check()
+        check_file(storage)
         storage.close()
     assert (folders[0] / "nodes.conf").read_bytes() == (folders[1] / "nodes.conf").read_bytes()
 
@@ -275,14 +276,14 @@ def test_write_counts_only_after_it_is_durable(tmp_path):
     assert (storage.last_index, storage.log_bytes, storage.bytes_up_to(3)) == before
     storage.finish_append(storage.writer.take_result())
     assert (storage.last_index, storage.log_bytes) == (4, before[1] + len(writing[2]))
-    storage.check()
+    check_file(storage)
     storage.close()
 
 
 def test_writer_works_on_the_real_disk(tmp_path):
     storage = opened(tmp_path, Disk())
     write(storage, 1, entries("a"))
-    storage.check()
+    check_file(storage)
     storage.close()
     assert facts_of(tmp_path) == (FIRST, 0, 0, None, entries("a"))
 
@@ -295,7 +296,7 @@ def test_invalid_write_raises_an_error_and_changes_nothing(tmp_path, case):
     with pytest.raises(ValueError):
         storage.begin_append(4, [b"1 NOOP\n"])
     write(storage, 4, entries("d"))
-    storage.check()
+    check_file(storage)
     storage.close()
 
 
@@ -304,7 +305,7 @@ def test_lines_that_the_stored_state_covers_are_not_written(tmp_path):
     storage.rewrite(state_of(4, 1), 4)
     write(storage, 3, entries("c", "d"))
     write(storage, 4, entries("d", "e"))
-    storage.check()
+    check_file(storage)
     storage.close()
     assert facts_of(tmp_path) == (FIRST, 4, 1, None, entries("e"))
 
@@ -331,7 +332,7 @@ def test_only_one_append_or_rewrite_can_run_at_a_time(tmp_path):
     storage.writer.write(*writing)
     select.select([storage.writer], [], [])
     storage.finish_append(storage.writer.take_result())
-    storage.check()
+    check_file(storage)
     disk.fdatasync = called_meanwhile  # type: ignore[method-assign]
     storage.append(None, None, 5, entries("e"))
     storage.close()
@@ -360,9 +361,9 @@ def test_cut_after_the_vote_truncates_the_file(tmp_path, index):
     storage.append(HardState(3, THIRD_ID), index, index, [line(3, "n"), line(3, "m")])
     assert "rename" not in disk.calls
     assert [call for call in disk.calls if call != "pread"] == ["ftruncate", "fdatasync", "pwrite", "fdatasync"]
-    storage.check()
+    check_file(storage)
     storage.append(HardState(4, None), index + 2, index + 2, [line(4, "o")])
-    storage.check()
+    check_file(storage)
     storage.close()
     kept = entries("a", "b", "c")[: index - 1]
     assert facts_of(tmp_path) == (HardState(4, None), 0, 0, None, (*kept, line(3, "n"), line(3, "m"), line(4, "o")))
@@ -377,7 +378,7 @@ def test_cut_before_the_vote_rewrites_the_file(tmp_path, index):
     storage.append(None, index, index, [line(2, "n")])
     assert "rename" in disk.calls
     assert "ftruncate" not in disk.calls
-    storage.check()
+    check_file(storage)
     storage.close()
     kept = entries("e1", "e2", "e3")[: index - 1]
     assert facts_of(tmp_path) == (HardState(2, OTHER_ID), 0, 0, None, (*kept, line(2, "n")))
@@ -390,7 +391,7 @@ def test_cut_can_drop_no_lines_or_all_lines(tmp_path):
     assert storage.last_index == 2
     storage.append(None, 1, 1, [])
     assert (storage.last_index, storage.log_bytes) == (0, 0)
-    storage.check()
+    check_file(storage)
     storage.close()
 
 
@@ -412,10 +413,10 @@ def test_rewrite_keeps_all_lines_above_the_stored_state(tmp_path):
     storage.append(HardState(3, None), None, 5, [line(3, "e5")])
     storage.rewrite(state, 2)
     assert (storage.stored_index, storage.last_index) == (2, 5)
-    storage.check()
+    check_file(storage)
     storage.append(None, None, 6, [line(3, "e6")])
     storage.append(None, 5, 5, [line(3, "f5")])
-    storage.check()
+    check_file(storage)
     storage.close()
     storage, loaded = Storage.open(tmp_path, disk=QuickDisk())
     assert loaded.stored == state
@@ -437,9 +438,9 @@ def test_rewrite_and_cut_work_at_each_index(tmp_path):
             storage.append(HardState(index, MY_ID), None, index, [line(index, f"e{index}")])
             storage.append(HardState(index + 1, None), None, index + 1, [])
         storage.rewrite(state_of(keep, keep), keep)
-        storage.check()
+        check_file(storage)
         storage.append(HardState(9, OTHER_ID), cut, cut, [line(9, "n")])
-        storage.check()
+        check_file(storage)
         storage.close()
         wanted = (*(line(index, f"e{index}") for index in range(keep + 1, cut)), line(9, "n"))
         assert facts_of(tmp_path / str(number)) == (HardState(9, OTHER_ID), keep, keep, None, wanted)
@@ -462,7 +463,7 @@ def test_state_can_be_stored_before_the_lines_that_it_covers(tmp_path):
     storage.append(None, 3, 3, entries("e3", "e4"))
     assert storage.last_index == 4
     storage.append(None, None, 4, entries("e4", "e5"))
-    storage.check()
+    check_file(storage)
     storage.close()
     assert facts_of(tmp_path) == (FIRST, 4, 1, None, entries("e5"))
 
@@ -492,7 +493,7 @@ def test_invalid_rewrite_raises_an_error_and_changes_nothing(tmp_path, case):
     assert storage.failed is None
     assert (tmp_path / "nodes.conf").read_bytes() == before
     storage.append(None, None, 4, [line(1, "e4")])
-    storage.check()
+    check_file(storage)
     storage.close()
 
 
@@ -500,8 +501,8 @@ def test_reset_can_lower_the_term_and_the_index(tmp_path):
     storage = filled(tmp_path, 3)
     storage.rewrite(state_of(2, 1), 2, hard_state=HardState(5, OTHER_ID))
     storage.rewrite(state_of(0, joining=True), None, hard_state=HardState(0, None), reset=True)
-    assert (storage.hard_state, storage.stored_index, storage.last_index) == (HardState(0, None), 0, 0)
-    storage.check()
+    assert (storage._hard, storage.stored_index, storage.last_index) == (HardState(0, None), 0, 0)
+    check_file(storage)
     storage.close()
     assert facts_of(tmp_path) == (HardState(0, None), 0, 0, None, ())
 
@@ -775,7 +776,7 @@ def test_incomplete_last_line_is_dropped_with_a_warning(tmp_path):
     storage, loaded = Storage.open(tmp_path, disk=QuickDisk())
     assert any("27 bytes" in warning for warning in loaded.warnings)
     assert b"0123456789abcdef" not in (tmp_path / "nodes.conf").read_bytes()
-    storage.check()
+    check_file(storage)
     storage.close()
     assert facts_of(tmp_path) == (FIRST, 0, 0, None, entries("e1", "e2"))
 
@@ -788,7 +789,7 @@ def test_complete_file_of_a_valkey_server_can_be_opened(tmp_path):
     folded, original = inspect(tmp_path / "nodes.conf"), nodesconf.parse(data)
     assert (folded.vars, folded.entries) == (original.vars, original.entries)
     assert folded.nodes == tuple(sorted(original.nodes, key=lambda record: record.id))
-    storage.check()
+    check_file(storage)
     storage.close()
 
 

@@ -27,6 +27,7 @@ from raftfast.records import HardState
 from raftfast.runtime.storage import Disk, Storage, folder, old_files
 from raftfast.runtime.storage.old_files import STEP_BYTES
 from raftfast.runtime.storage.snapshot_files import app_line
+from stored_file import check_file
 
 pytestmark = linux_only
 
@@ -124,7 +125,7 @@ def test_each_kind_of_large_file_is_freed_in_steps(storage, disk, remove, count)
     wait_until_freed()
     assert list(disk.steps.values()) == [STEPS] * count
     assert not unfreed(storage)
-    storage.check()
+    check_file(storage)
 
 
 def test_each_step_syncs_one_byte_at_the_cut_and_not_the_whole_file(storage, disk) -> None:
@@ -238,7 +239,7 @@ def test_log_stays_whole_if_the_folder_is_removed_during_a_rewrite(storage, disk
     with pytest.raises(StorageError, match="the folder was removed"):
         storage.rewrite(state_of(1, 1), 1)
     wait_until_freed()
-    storage.check()
+    check_file(storage)
 
 
 @pytest.mark.parametrize("lacks", ["leases", "the call for leases", "a device", "threads"])

@@ -15,6 +15,7 @@ from storage_disks import MY_ID, OTHER_ID, Facts, FaultyDisk, QuickDisk, facts_o
 from raftfast.errors import StorageError
 from raftfast.records import HardState
 from raftfast.runtime.storage import Disk, Storage
+from stored_file import check_file
 
 OLD_VOTE, NEW_VOTE = HardState(2, MY_ID), HardState(3, OTHER_ID)
 OLD_LINES = (line(1, "a"), line(2, "b"), line(2, "c"))
@@ -108,7 +109,7 @@ def test_no_data_is_lost_if_any_system_call_fails(tmp_path, case, fault):
         disk.arm(-1)
         if error is None:
             assert failed_call in ("", *HARMLESS), f"{failed_call} failed and the step was acknowledged"
-            storage.check()
+            check_file(storage)
         else:
             assert str(folder) in str(error), "it says where"
             assert "\n" not in str(error)
@@ -148,7 +149,7 @@ def test_faulty_disk_notices_a_repeated_sync(tmp_path):
 
 
 def facts_while_open(storage: Storage) -> int:
-    storage.check()
+    check_file(storage)
     return storage.stored_index
 
 

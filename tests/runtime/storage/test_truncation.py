@@ -15,6 +15,7 @@ from raftfast.hot.nodesconf_filled import SEAL_BYTES, SECTOR_BYTES
 from raftfast.records import HardState
 from raftfast.runtime.storage import CONF_NAME, Storage, repair_tail
 from raftfast.testing.world.power_cut import after_power_cut
+from stored_file import check_file
 
 FORMS = pytest.mark.parametrize("form", ["plain", "filled", "rewritten"])
 
@@ -68,7 +69,7 @@ def test_power_cut_while_entries_are_dropped_leaves_a_beginning_of_the_log(tmp_p
         lines = [line(1, "x" * size) for size in (9 * length, *dropped)]  # each offset in a sector, all over a page
         with stored(disk, form, lines) as storage:
             storage.append(None, 2, 2, [])
-            storage.check()
+            check_file(storage)
         assert disk.images
         for found in map(entries_of, disk.images):
             assert found == lines[: max(1, len(found))]

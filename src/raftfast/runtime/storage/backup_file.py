@@ -11,7 +11,7 @@ import os
 import re
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,10 +19,10 @@ from pathlib import Path
 from raftfast.errors import SnapshotError, StorageError
 from raftfast.hot import nodesconf
 
-from .disk import Disk, error_at, read_exactly, read_pieces, write_all
+from .disk import PIECE_BYTES, Disk, errors_at, read_exactly, read_pieces, write_all
 from .snapshot_files import SnapshotHead
 
-__all__ = ["BackupFile", "BackupHead", "BackupWriter", "is_backup"]
+__all__ = ["BackupFile", "BackupHead", "BackupWriter", "is_backup", "write_backup"]
 
 _START = b"raftfast-backup "
 _HEAD = re.compile(
@@ -54,7 +54,6 @@ class BackupHead:
     total: int
 
     def encode(self) -> bytes:
-        """Returns the first line of the file."""
         cluster_id = self.cluster_id or "-"
         return f"raftfast-backup 1 {self.index} {self.term} {self.current_term} {cluster_id} {self.total}\n".encode()
 
@@ -80,6 +79,17 @@ def is_backup(path: str | os.PathLike[str]) -> bool:
         return False
 
 
+def write_backup(path: str, head: BackupHead, read: Callable[[int, int], bytes], disk: Disk | None = None) -> int:
+    """Writes the snapshot that `read(offset, size)` gives, and returns the file's size. An error leaves no file."""
+    writer = BackupWriter(path, head, disk)
+    try:
+        for offset in range(0, head.total, PIECE_BYTES):
+            writer.write(read(offset, PIECE_BYTES))
+        return writer.finish()
+    finally:
+        writer.abandon()
+
+
 class BackupWriter:
     """Writes a backup: call `write` for each piece of the snapshot in order, then `finish` or `abandon`.
 
@@ -99,15 +109,14 @@ class BackupWriter:
         text = head.encode()
         self._size = len(text)
         self._crc = nodesconf.crc64(text)
-        try:
-            self._fd = self._disk.open(self._part, os.O_RDWR | os.O_CREAT | os.O_EXCL)
-            write_all(self._disk, self._fd, text, 0)
-        except BaseException as error:  # a signal may interrupt this too
-            if not isinstance(error, FileExistsError):  # that file belongs to another backup
-                self.abandon()
-            if isinstance(error, OSError):
-                raise error_at(path, error) from error
-            raise
+        with errors_at(path):
+            try:
+                self._fd = self._disk.open(self._part, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+                write_all(self._disk, self._fd, text, 0)
+            except BaseException as error:  # a signal may interrupt this too
+                if not isinstance(error, FileExistsError):  # that file belongs to another backup
+                    self.abandon()
+                raise
 
     def write(self, piece: bytes) -> None:
         """Writes the next piece. Raises StorageError, or SnapshotError if there are more bytes than announced."""
@@ -118,10 +127,8 @@ class BackupWriter:
         self._crc = nodesconf.crc64(piece, self._crc)
 
     def _append(self, data: bytes) -> None:
-        try:
+        with errors_at(self._path):
             write_all(self._disk, self._fd, data, self._size)
-        except OSError as error:
-            raise error_at(self._path, error) from error
         self._size += len(data)
 
     def finish(self) -> int:
@@ -129,16 +136,12 @@ class BackupWriter:
         if self._missing:
             raise SnapshotError(f"{self._missing} bytes of the snapshot are missing")
         self._append(b"crc %016x\n" % self._crc)
-        try:
+        with errors_at(self._path):
             self._disk.fsync(self._fd)
-            fd = self._fd
-            self._fd = -1
-            self._disk.close(fd)
+            self._close()
             BackupFile(self._part, self._disk).close()  # check that the written file can be read
             self._link_into_place()
             self._disk.fsync_folder(os.path.dirname(os.path.abspath(self._path)))
-        except OSError as error:
-            raise error_at(self._path, error) from error
         self._remove_leftovers()
         return self._size
 
@@ -165,10 +168,7 @@ class BackupWriter:
         self._part = ""
 
     def _reserve_and_rename(self) -> None:
-        """Takes the name by creating an empty file there, and replaces only that file.
-
-        For file systems without hard links.
-        """
+        """Takes the name without a hard link: creates an empty file there, and replaces only that file."""
         fd = self._disk.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
         try:
             self._disk.close(fd)
@@ -180,43 +180,36 @@ class BackupWriter:
 
     def abandon(self) -> None:
         """Closes and removes the temporary file. Idempotent; does nothing after `finish`."""
-        if self._fd >= 0:
-            fd = self._fd
-            self._fd = -1
-            self._disk.close(fd)
+        self._close()
         if self._part and os.path.lexists(self._part):
             os.unlink(self._part)
 
+    def _close(self) -> None:
+        if (fd := self._fd) >= 0:
+            self._fd = -1
+            self._disk.close(fd)
+
 
 class BackupFile:
-    """A backup that was read completely and is valid: its first line, its node lines, and the location of its app
-    state."""
+    """A backup that was read completely and is valid: its first line, its node lines, and its app state."""
 
     def __init__(self, path: str, disk: Disk | None = None) -> None:
         """Reads the whole file. Raises StorageError, with the file and the reason, if it is unreadable or damaged."""
         self._path = path
         self._disk = disk or Disk()
-        self.nodes = b""
-        self._app_offset = self.app_length = 0
-        self.has_app = False
-        try:
+        with errors_at(path):
             self._fd = self._disk.open(path, os.O_RDONLY)
-        except OSError as error:
-            raise error_at(path, error) from error
-        try:
-            self._read_through()
-        except BaseException as error:
-            self.close()
-            if isinstance(error, OSError):
-                raise error_at(path, error) from error
-            if isinstance(error, SnapshotError):
-                raise StorageError(f"{path}: {error}") from error
-            raise
+            try:
+                self._read_through()
+            except BaseException as error:
+                self.close()
+                if isinstance(error, SnapshotError):
+                    raise StorageError(f"{path}: {error}") from error
+                raise
 
     def close(self) -> None:
         """Closes the file. Idempotent."""
-        if self._fd >= 0:
-            fd = self._fd
+        if (fd := self._fd) >= 0:
             self._fd = -1
             self._disk.close(fd)
 
@@ -245,7 +238,5 @@ class BackupFile:
 
     def app_pieces(self) -> Iterator[bytes]:
         """Yields the app state in pieces of at most 1 MiB. Raises StorageError."""
-        try:
+        with errors_at(self._path):
             yield from read_pieces(self._disk, self._fd, self._app_offset, self._app_offset + self.app_length)
-        except OSError as error:
-            raise error_at(self._path, error) from error

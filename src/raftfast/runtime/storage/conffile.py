@@ -16,7 +16,7 @@ from raftfast.hot.nodesconf_parts import FileParts
 from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredState
 from raftfast.version import LEVELS, since
 
-from .disk import PIECE_BYTES, error_at
+from .disk import PIECE_BYTES, errors_at
 
 __all__ = ["app_of", "head_of", "inspect", "log_texts", "parse", "refusal_of", "salt_of", "stored_in"]
 
@@ -52,13 +52,11 @@ def inspect(path: str | os.PathLike[str]) -> NodesConf:
     refused_line = None
     while True:
         try:
-            with open(path, "rb") as file:
+            with errors_at(os.fspath(path)), open(path, "rb") as file:
                 data = file.read()  # not in parts, because a running node may change the file
             if not data and ".conf" not in os.path.basename(path):
                 raise ParseError("the file is empty, so it is no backup")
             return parse(FileParts.of(data))
-        except OSError as error:
-            raise error_at(os.fspath(path), error) from error
         except ParseError as error:
             # A running node may overtake the reader, who then sees filler before later writes. Damage does not move.
             if error.lineno == refused_line:
@@ -123,10 +121,7 @@ def stored_in(conf: NodesConf) -> StoredState:
 
 
 def next_hard_state(old: HardState, new: HardState | None, *, reset: bool = False) -> HardState:
-    """Returns the term and vote to store after `old`.
-
-    Raises InvariantViolation if they would break an earlier promise.
-    """
+    """Returns the term and vote to store after `old`. Raises InvariantViolation if they would break a promise."""
     if new is None:
         return old
     if not 0 <= new.current_term < 1 << 64 or not (new.voted_for is None or _ID.fullmatch(new.voted_for)):
@@ -142,10 +137,7 @@ def next_hard_state(old: HardState, new: HardState | None, *, reset: bool = Fals
 def rewritten_hard_state(
     old: HardState, new: HardState | None, old_index: int, stored: StoredState, keep_above: int | None, *, reset: bool
 ) -> HardState:
-    """Returns the term and vote for a rewrite that advances the stored index from `old_index`.
-
-    Raises the errors of `Storage.rewrite`.
-    """
+    """Returns the term and vote for a rewrite that moves S on from `old_index`. Raises as `Storage.rewrite` does."""
     hard = next_hard_state(old, new, reset=reset)
     if not reset and stored.last_applied < old_index:
         raise InvariantViolation(f"the stored index would go back from {old_index} to {stored.last_applied}")

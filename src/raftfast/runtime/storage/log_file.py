@@ -29,21 +29,6 @@ class ConfFile:
     5. `marks` are sorted offsets, beginning with the end of the head, and `mark_crcs` the values of `crc` there.
     """
 
-    __slots__ = (
-        "crc",
-        "disk",
-        "fd",
-        "first_index",
-        "head_bytes",
-        "mark_crcs",
-        "marks",
-        "salt",
-        "seal_bytes",
-        "size",
-        "starts",
-        "vote_end",
-    )
-
     def __init__(self, disk: Disk, fd: int, head: bytes, first_index: int, salt: int) -> None:
         self.disk = disk
         self.fd = fd
@@ -105,10 +90,7 @@ class ConfFile:
         self.crc = crc
 
     def _crc_at(self, offset: int) -> int:
-        """Returns the checksum of the bytes before `offset`.
-
-        Reads only from the last mark on, which is at most one append.
-        """
+        """Returns the checksum of the bytes before `offset`. Reads from the last mark on, so at most one append."""
         position = bisect_right(self.marks, offset) - 1
         crc = self.mark_crcs[position]
         for piece in read_pieces(self.disk, self.fd, self.marks[position], offset):

@@ -7,6 +7,7 @@ calls block.
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from typing import NamedTuple
 
 from raftfast.errors import ParseError, StorageError
@@ -15,15 +16,14 @@ from raftfast.hot.nodesconf_filled import BLANK, SEAL, SEAL_BYTES, seal
 from raftfast.hot.nodesconf_parts import FileParts
 
 from .conffile import parse
-from .disk import PIECE_BYTES, Disk, error_at, open_new, read_exactly, shorten, write_all
+from .disk import PIECE_BYTES, Disk, errors_at, open_new, opened, read_exactly, shorten, write_all
 from .folder import CONF_NAME, Folder
 
 __all__ = ["Repair", "copy_aside", "repair_tail"]
 
 
 class Repair(NamedTuple):
-    """A finished repair: why the file was invalid, which bytes were dropped, and where the copy of the original file
-    is."""
+    """A finished repair: why the file was invalid, which bytes were dropped, and the path of the original's copy."""
 
     reason: str
     dropped: bytes
@@ -40,37 +40,25 @@ def repair_tail(directory: str, name: str = CONF_NAME, disk: Disk | None = None)
     path = os.path.join(directory, name)
     if not os.path.isfile(path):
         raise StorageError(f"{path}: no such file")
-    folder = Folder(directory, disk)
-    try:
-        fd = disk.open(path, os.O_RDWR)
-        try:
-            if not disk.lock(fd):
-                raise StorageError(f"{path} is in use by another process")
-            data = read_exactly(disk, fd, disk.size(fd), 0)
-            found = _last_record(path, data)
-            if found is None:
-                return None
-            start, end, reason = found
-            copy = copy_aside(disk, path, data)
-            if end:
-                write_all(disk, fd, end, start)
-            disk.fsync(fd)
-            shorten(disk, fd, start + len(end), len(data))
-            return Repair(reason, _without_last_seal(data)[start:], copy)
-        finally:
-            disk.close(fd)
-    except OSError as error:
-        raise error_at(path, error) from error
-    finally:
-        folder.close()
+    with closing(Folder(directory, disk)), errors_at(path), opened(disk, path, os.O_RDWR) as fd:
+        if not disk.lock(fd):
+            raise StorageError(f"{path} is in use by another process")
+        data = read_exactly(disk, fd, disk.size(fd), 0)
+        found = _last_record(path, data)
+        if found is None:
+            return None
+        start, end, reason = found
+        copy = copy_aside(disk, path, data)
+        if end:
+            write_all(disk, fd, end, start)
+        disk.fsync(fd)
+        shorten(disk, fd, start + len(end), len(data))
+        return Repair(reason, _without_last_seal(data)[start:], copy)
 
 
 def copy_aside(disk: Disk, path: str, data: bytes) -> str:
-    """Writes a durable copy of a file's bytes beside it, under an unused name.
-
-    Returns the path. Raises StorageError.
-    """
-    try:
+    """Writes a durable copy of a file's bytes under a new name beside it. Returns its path. Raises StorageError."""
+    with errors_at(path):
         copy, fd = open_new(disk, f"{path}.copy-")
         try:
             for start in range(0, len(data), PIECE_BYTES):  # Linux writes at most 2 GiB in one call
@@ -82,8 +70,6 @@ def copy_aside(disk: Disk, path: str, data: bytes) -> str:
         finally:
             disk.close(fd)
         disk.fsync_folder(os.path.dirname(os.path.abspath(path)))
-    except OSError as error:
-        raise error_at(path, error) from error
     return copy
 
 
