@@ -76,7 +76,6 @@ class Failures:
 
 
 def run_until(end: asyncio.Future[None], what: str, work: Callable[[], Coroutine[Any, Any, None]], log: Log) -> None:
-    """Runs `work` in a `KeptTask`, which is cancelled when `end` is done."""
     kept = KeptTask(what, work, end.get_loop(), log)
     end.add_done_callback(lambda _: kept.cancel())
 

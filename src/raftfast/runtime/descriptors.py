@@ -44,10 +44,7 @@ def release() -> None:
 
 
 def use(call: Callable[[], _Result]) -> _Result:
-    """Calls `call`, which opens a descriptor, and returns its result.
-
-    Frees a descriptor of the reserve if none is left.
-    """
+    """Returns the result of `call`, which opens a descriptor. Frees one of the reserve if none is left."""
     while True:
         try:
             return call()
@@ -93,8 +90,6 @@ def _free_spare() -> bool:
 
 
 def _fill() -> None:
-    try:
+    with suppress(OSError):  # no more are available
         while len(_spares) < _SPARES:
             _spares.append(_open_spare())
-    except OSError:
-        return  # no more are available

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
@@ -24,25 +25,20 @@ class _Driver(Protocol):
     def fail(self, error: BaseException) -> None: ...
 
 
+@dataclass(eq=False)
 class Jobs:
     """The calls by which a driver and its parts use the workers."""
 
-    def __init__(
-        self, driver: _Driver, member: Member, world: World, on_generator_read: Callable[[str, float], None]
-    ) -> None:
-        """`on_generator_read` is that of the `SnapshotActivity`."""
-        self.states_running = 0
-        """Number of jobs in progress that read or replace the whole state of the state machine."""
-        self._driver = driver
-        self._member = member
-        self._world = world
-        self._on_generator_read = on_generator_read
+    _driver: _Driver
+    _member: Member
+    _world: World
+    _on_generator_read: Callable[[str, float], None]
+    """That of the `SnapshotActivity`."""
+    states_running: int = 0
+    """Number of jobs in progress that read or replace the whole state of the state machine."""
 
-    def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
-        """Runs `work` in a worker, then calls `then` with its result in this thread.
-
-        An error in either ends the node.
-        """
+    def run(self, worker: Worker, work: Callable[[], Any], then: Callable[[Any], None] = lambda _: None) -> None:
+        """Runs `work` in a worker, then calls `then` with its result here. An error in either ends the node."""
 
         def done(result: Any, error: BaseException | None) -> None:
             if error is None:
@@ -105,7 +101,7 @@ class Jobs:
     def swap_in(self, replacement: Replacement) -> None:
         """Gives the state machine the state that a worker has read, in one step. A worker then frees the old one."""
         replacement.swap()
-        self.run("state", replacement.free, lambda _: None)
+        self.run("state", replacement.free)
 
     def run_paused(self, work: Callable[[], None]) -> None:
         """Runs work of the state machine in a thread, and applies nothing meanwhile."""

@@ -21,7 +21,6 @@ class Modules:
         engine.member.on_module = self._on_message
 
     def send(self, link: int, message: Module) -> None:
-        """Sends a message, unless the link has ended."""
         if link in self._engine.links:
             self._engine.links[link].send_module(message)
 

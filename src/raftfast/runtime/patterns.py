@@ -39,10 +39,7 @@ def glob(pattern: bytes) -> Callable[[bytes], object]:
 
 
 def _glob_atom(pattern: bytes, position: int) -> tuple[bytes, int]:
-    """Translates one element of a pattern that is not a star into a regular expression.
-
-    Also returns where the next begins.
-    """
+    """Returns the regular expression for one element that is not a star, and where the next element begins."""
     byte = pattern[position : position + 1]
     if byte == b"?":
         return b".", position + 1

@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
 from itertools import islice
-from typing import NamedTuple, Protocol, Self
+from typing import NamedTuple, Self
 
 from raftfast.errors import ProtocolError
 from raftfast.hot import wire
 from raftfast.messages import Publish
 
+from .net import Link
 from .patterns import MAX_PATTERN_BYTES, glob
 
 __all__ = [
@@ -77,53 +79,39 @@ def new_message(sharded: bool, channel: bytes, data: bytes) -> Publish:
     return Publish(sharded, channel, data)
 
 
+@dataclass(eq=False, slots=True)
 class Delivery:
     """One message for all subscribers of the same `name`, which is its channel or a matching pattern."""
 
-    __slots__ = ("encoded", "kind", "message", "name")
-
-    def __init__(self, kind: bytes, name: bytes, message: Publish) -> None:
-        self.kind = kind
-        self.name = name
-        self.message = message
-        self.encoded: dict[bool, bytes] = {}
-        """The message as it is sent to clients, by protocol version. The first subscriber that needs it creates it."""
+    kind: bytes
+    name: bytes
+    message: Publish
+    encoded: dict[bool, bytes] = field(default_factory=dict)
+    """The message as it is sent to clients, by protocol version. The first subscriber that needs it creates it."""
 
 
 Receiver = Callable[[Delivery], None]
-"""Called with each message of a subscription.
-
-It must be quick and must not raise. One more call may follow after unsubscribing.
-"""
-
+"""Gets each message of a subscription, and perhaps one more after its end. It must be quick and must not raise."""
 
 Matcher = Callable[[bytes], object]
 """Returns whether a channel matches."""
 
 
-class Peer(Protocol):
-    """A link to another member."""
-
-    def offer(self, frames: bytes, messages: Sequence[Publish], /) -> object: ...
-
-
+@dataclass(eq=False, slots=True)
 class Matching:
     """A message whose subscribers are being determined."""
 
-    __slots__ = ("found", "is_over", "size", "steps")
-
-    def __init__(self, steps: Iterator[int], size: int) -> None:
-        self.steps = steps
-        self.size = size
-        self.found = 0
-        """Number of subscribers found so far."""
-        self.is_over = False
+    steps: Iterator[int]
+    size: int
+    found: int = 0
+    """Number of subscribers found so far."""
+    is_over: bool = False
 
 
 class PubSub:
     """The subscriptions of one node, and its messages on their way."""
 
-    def __init__(self, peers: Callable[[], Iterable[Peer]] = tuple) -> None:
+    def __init__(self, peers: Callable[[], Iterable[Link]] = tuple) -> None:
         """`peers` returns the current links to the other members."""
         self.subscribers: dict[bytes, dict[bytes, set[Receiver]]] = {kind: {} for kind in KINDS}
         """Receivers by kind and name. Read-only for others; use `subscribe` and `unsubscribe`."""
@@ -150,7 +138,6 @@ class PubSub:
         self.subscribers[kind].setdefault(name, set()).add(receiver)
 
     def unsubscribe(self, kind: bytes, name: bytes, receiver: Receiver) -> None:
-        """Undoes `subscribe`."""
         receivers = self.subscribers[kind][name]
         receivers.remove(receiver)
         if not receivers:

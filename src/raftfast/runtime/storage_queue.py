@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
@@ -21,8 +22,6 @@ from .world import World
 
 __all__ = ["StorageQueue"]
 
-_SLOW_DISK = "the disk was slow to store log entries"
-
 
 class _Driver(Protocol):
     """See `Driver`."""
@@ -30,40 +29,29 @@ class _Driver(Protocol):
     def on_appended(self, job: StoreJob, nbytes: int, error: BaseException | None) -> None: ...
 
 
+@dataclass(eq=False)
 class StorageQueue:
-    """The storage jobs of one member. `complete_image` is that of the `Rewriter`.
+    """The storage jobs of one member. Only one job runs at a time."""
 
-    Invariant: only one job runs at a time.
-    """
+    _driver: _Driver
+    _member: Member
+    _storage: Storage
+    _world: World
+    _jobs: Jobs
+    _disk: DiskMonitor
+    _node_log: NodeLog
+    _complete_image: Callable[[StoredState], StoredState]
+    """That of the `Rewriter`."""
 
-    def __init__(
-        self,
-        driver: _Driver,
-        member: Member,
-        storage: Storage,
-        world: World,
-        jobs: Jobs,
-        disk: DiskMonitor,
-        node_log: NodeLog,
-        complete_image: Callable[[StoredState], StoredState],
-    ) -> None:
-        self.waiting: deque[StoreJob | Rewrite] = deque()
-        self.queued = 0
-        """The number of jobs that were ever added. Of these, `_taken` have begun, and `done` have ended."""
-        self._taken = 0
-        self.done = 0
-        self.fsync_times = Histogram()
-        """How long the disk took to store log entries."""
-        self._storing_since = 0.0
-        """When the write in progress began."""
-        self._driver = driver
-        self._member = member
-        self._storage = storage
-        self._world = world
-        self._jobs = jobs
-        self._disk = disk
-        self._node_log = node_log
-        self._complete_image = complete_image
+    waiting: deque[StoreJob | Rewrite] = field(default_factory=deque)
+    queued: int = 0
+    """The number of jobs that were ever added. Of these, `_taken` have begun, and `done` have ended."""
+    _taken: int = 0
+    done: int = 0
+    fsync_times: Histogram = field(default_factory=Histogram)
+    """How long the disk took to store log entries."""
+    _storing_since: float = 0.0
+    """When the write in progress began."""
 
     def add(self, job: StoreJob | Rewrite | None = None) -> None:
         """Adds a storage job, if one is given, and starts the next job if none is running.
@@ -99,7 +87,7 @@ class StorageQueue:
         for each in times:
             self.fsync_times.add(each)
             if each > LONG_STEP:
-                self._node_log.slow(_SLOW_DISK, each, self._world.clock())
+                self._node_log.slow("the disk was slow to store log entries", each, self._world.clock())
 
     def _store(self, job: StoreJob) -> None:
         hard_state = job.hard_state

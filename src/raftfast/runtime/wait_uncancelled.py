@@ -12,10 +12,7 @@ __all__ = ["wait_uncancelled"]
 
 
 async def wait_uncancelled(future: asyncio.Future[Any]) -> None:
-    """Waits until `future` is done, and ignores its result.
-
-    If the caller is cancelled meanwhile, raises CancelledError afterwards.
-    """
+    """Waits until `future` is done, and ignores its result. A cancellation of the caller is raised only afterwards."""
     cancelled: asyncio.CancelledError | None = None
     while not future.done():
         try:

@@ -219,7 +219,7 @@ def test_default_delays_are_50_ms_to_1_s() -> None:
     rng = NotedRandom()
     dialer = Dialer(Recorder(), Config(), rng=rng)
     for failures in range(7):
-        backoff_delay(failures, rng, *dialer._backoff)
+        backoff_delay(failures, rng, *dialer.backoff)
     assert rng.ranges == [(0.05, 0.1), (0.1, 0.2), (0.2, 0.4), (0.4, 0.8)] + [(0.5, 1.0)] * 3
 
 

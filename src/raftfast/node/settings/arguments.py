@@ -187,7 +187,6 @@ def announced_ip(host: str) -> str:
 
 
 def checked_text(name: str, value: str) -> str:
-    """Returns `value` if it is a str. Raises TypeError otherwise."""
     if not isinstance(value, str):
         raise TypeError(f"{name} must be str, not {type(value).__name__}")
     return value
@@ -247,7 +246,6 @@ def checked_peers(peers: Iterable[str]) -> PeerNames:
 
 
 def checked_port(name: str, value: int) -> int:
-    """Returns `value` if it is a port or 0. Raises ConfigError otherwise."""
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= 65535:
         raise ConfigError(f"{name} must be from 0 to 65535, not {value!r}")
     return value
@@ -274,10 +272,7 @@ _VERSIONS = {"client_ipv4": 4, "client_ipv6": 6}
 
 
 def checked_label(label: str, value: str) -> str:
-    """Returns `value` if a node may announce it as `label`.
-
-    An empty value removes the label. Raises ConfigError or TypeError.
-    """
+    """Returns `value` if a node may announce it as `label`, or if it is empty. Raises ConfigError or TypeError."""
     title, form, fault = _LABELS[label]
     if len(checked_text(label, value)) > 255:
         raise ConfigError(f"{title} must be less than 256 characters")

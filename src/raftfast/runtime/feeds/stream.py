@@ -21,7 +21,7 @@ from raftfast.runtime.snapshots.transfers import SnapshotIO
 from raftfast.runtime.storage import SnapshotCheck
 from raftfast.runtime.world import Link, World
 
-__all__ = ["Stream", "StreamOwner"]
+__all__ = ["Owner", "Stream"]
 
 _PART_BYTES = WINDOW_BYTES // 4
 """Bytes of entries in one message, and of the smallest piece of a snapshot."""
@@ -30,20 +30,22 @@ _MAX_WINDOW_BYTES = 3 * WINDOW_BYTES
 """The window during a snapshot on a fast link. A client may read all of it in one pass of its event loop."""
 
 
-class StreamOwner(Protocol):
-    """The parts and calls of the driver that a `Stream` uses."""
+class Owner(Protocol):
+    """The parts and calls of the driver that this package uses."""
 
     member: Member
     transfers: SnapshotIO
     world: World
 
     def schedule(self) -> None: ...
+    def request_turn(self) -> None: ...
+    def request_reads(self) -> None: ...
 
 
 class Stream:
     """The entries and pieces on the link of one client."""
 
-    def __init__(self, driver: StreamOwner, link: Link, refuse: Callable[[str], None], held_until: float) -> None:
+    def __init__(self, driver: Owner, link: Link, refuse: Callable[[str], None], held_until: float) -> None:
         """`refuse` is called with the reason if the client needs a snapshot that this member can't make."""
         self.held_until = held_until
         """See `Feeds.hold`."""
@@ -67,7 +69,6 @@ class Stream:
         self._window = WINDOW_BYTES
 
     def stop(self) -> None:
-        """Sends nothing more."""
         self.after = self.snapshot = None
 
     def acknowledge(self, received: int, now: float) -> None:

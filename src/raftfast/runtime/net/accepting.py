@@ -10,6 +10,7 @@ import contextlib
 import errno
 import socket
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from ssl import SSLContext
 
 from raftfast.runtime.tasks import start_task
@@ -27,34 +28,24 @@ _SHORTAGES = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 """Errors of `accept` that last. Linux also passes on errors of the new connection, and the next one may be fine."""
 
 
+@dataclass(eq=False)
 class Acceptor:
-    """Creates a protocol for each connection to its sockets.
+    """Creates a protocol for each connection to its sockets."""
 
-    `accept_one` accepts a connection, or refuses it and returns None. It is called up to `at_once` times in one turn of
-    the event loop. `on_shortage` is called with the reason when connections can't be accepted, and again only after one
-    was accepted.
-    """
-
-    def __init__(
-        self,
-        accept_one: Callable[[socket.socket], socket.socket | None],
-        new_protocol: Callable[[], asyncio.BaseProtocol],
-        on_shortage: Callable[[str], None],
-        *,
-        at_once: int = 1,
-        ssl: SSLContext | None = None,
-    ) -> None:
-        self.sockets: list[socket.socket] = []
-        self.connecting: dict[asyncio.Task[None], None] = {}
-        """Tasks of accepted connections that have no protocol yet, the oldest first."""
-        self._accept_one = accept_one
-        self._new_protocol = new_protocol
-        self._on_shortage = on_shortage
-        self.ssl = ssl
-        """TLS settings for new connections."""
-        self._at_once = at_once
-        self._loop = asyncio.get_running_loop()
-        self._in_shortage = False
+    _accept_one: Callable[[socket.socket], socket.socket | None]
+    """Accepts a connection, or refuses it and returns None."""
+    _new_protocol: Callable[[], asyncio.BaseProtocol]
+    _on_shortage: Callable[[str], None]
+    """Called with the reason when connections can't be accepted, and again only after one was accepted."""
+    at_once: int = 1
+    """Connections that are accepted in one turn of the event loop at most."""
+    ssl: SSLContext | None = None
+    """TLS settings for new connections."""
+    sockets: list[socket.socket] = field(default_factory=list)
+    connecting: dict[asyncio.Task[None], None] = field(default_factory=dict)
+    """Tasks of accepted connections that have no protocol yet, the oldest first."""
+    _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
+    _in_shortage: bool = False
 
     def serve(self, sock: socket.socket) -> None:
         """Serves a socket. The acceptor owns it from now on, and closes it."""
@@ -63,10 +54,7 @@ class Acceptor:
         self._watch(sock)
 
     async def close(self) -> None:
-        """Stops listening, even if the caller is cancelled.
-
-        Connections just accepted are completed first, or cut if they use TLS.
-        """
+        """Stops listening, even if the caller is cancelled. Completes new connections, or cuts them if they use TLS."""
         while self.sockets:
             sock = self.sockets.pop()
             self._loop.remove_reader(sock)
@@ -91,7 +79,7 @@ class Acceptor:
             self._loop.add_reader(sock, self._accept, sock)
 
     def _accept(self, sock: socket.socket) -> None:
-        for _ in range(self._at_once):
+        for _ in range(self.at_once):
             try:
                 connection = self._accept_one(sock)
             except BlockingIOError:

@@ -56,7 +56,6 @@ class Channel(asyncio.Protocol):
             self.link.close(cipher.end_reason)
 
     def data_received(self, data: bytes) -> None:
-        """Decrypts data from the socket and passes it to the link."""
         cipher = self._cipher
         plain = cipher.decrypt(data)
         if output := cipher.take_output():

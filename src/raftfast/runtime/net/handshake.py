@@ -23,10 +23,7 @@ __all__ = ["ANOTHER_SECRET", "CLOSED", "Handshake"]
 ANOTHER_SECRET = "it has another secret"
 
 _MAX_HANDSHAKE_BYTES = 16 << 10
-"""Maximum bytes from a peer that has not authenticated itself.
-
-A member sends about 400 bytes, and its certificate if it is the listener.
-"""
+"""Maximum bytes from a peer that has not authenticated itself. A member sends about 400, and perhaps a certificate."""
 
 
 class Handshake(asyncio.Protocol):
@@ -121,10 +118,7 @@ class Handshake(asyncio.Protocol):
             self._tls.write(proof_frame(self._auth.proofs("dialer", self._binding)))
 
     def _read_proof(self) -> bytes:
-        """Returns the key that the peer has, when its PROOF is complete.
-
-        Raises ProtocolError if it has none of ours.
-        """
+        """Returns the key that the peer proves, once its PROOF is complete. Raises ProtocolError if it is not ours."""
         while (
             len(self._proof_frame)
             < (int.from_bytes(self._proof_frame[4:8]) if len(self._proof_frame) >= 8 else 8)

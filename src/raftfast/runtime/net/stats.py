@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import dataclass, field, fields
 
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Module, Publish
 
@@ -53,10 +54,7 @@ class FaultLog:
         return True
 
     def _forget(self, now: float) -> None:
-        """Removes old entries without suppressed lines.
-
-        If the log is full, also removes those with suppressed lines.
-        """
+        """Removes old entries. One with suppressed lines stays, unless the log is full."""
         full = len(self._last_lines) >= _MAX_PEERS
         while self._last_lines:
             peer = next(iter(self._last_lines))
@@ -66,6 +64,7 @@ class FaultLog:
             del self._last_lines[peer]
 
 
+@dataclass(eq=False, slots=True)
 class LinkStats:
     """Totals of all links that a node has had. Counters never decrease.
 
@@ -75,59 +74,32 @@ class LinkStats:
     member did not take in time.
     """
 
-    __slots__ = (
-        "buffer_limit_exceeded",
-        "bytes_in",
-        "bytes_out",
-        "dial_failures",
-        "dials",
-        "faults",
-        "links_closed",
-        "links_opened",
-        "messages_in",
-        "messages_out",
-        "module_bytes_in",
-        "module_bytes_out",
-        "protocol_errors",
-        "publish_bytes_in",
-        "publish_bytes_out",
-        "publish_lost",
-        "refusals",
-        "strangers_refused",
-        "unsent",
-    )
-
-    def __init__(self) -> None:
-        self.bytes_in = 0
-        self.bytes_out = 0
-        self.messages_in: dict[type[Message], int] = {}
-        self.messages_out: dict[type[Message], int] = {}
-        self.publish_bytes_in = 0
-        self.publish_bytes_out = 0
-        self.publish_lost = 0
-        self.module_bytes_in = 0
-        self.module_bytes_out = 0
-        self.links_opened = 0
-        self.links_closed = 0
-        self.dials = 0
-        self.dial_failures = 0
-        self.protocol_errors = 0
-        self.buffer_limit_exceeded = 0
-        self.unsent = 0
-        self.strangers_refused = 0
-        self.faults = FaultLog()
-        self.refusals = FaultLog(10.0)
+    bytes_in: int = 0
+    bytes_out: int = 0
+    messages_in: dict[type[Message], int] = field(default_factory=dict)
+    messages_out: dict[type[Message], int] = field(default_factory=dict)
+    publish_bytes_in: int = 0
+    publish_bytes_out: int = 0
+    publish_lost: int = 0
+    module_bytes_in: int = 0
+    module_bytes_out: int = 0
+    links_opened: int = 0
+    links_closed: int = 0
+    dials: int = 0
+    dial_failures: int = 0
+    protocol_errors: int = 0
+    buffer_limit_exceeded: int = 0
+    unsent: int = 0
+    strangers_refused: int = 0
+    faults: FaultLog = field(default_factory=FaultLog)
+    refusals: FaultLog = field(default_factory=lambda: FaultLog(10.0))
 
     def refuse(self, ip: str, reason: str, now: float) -> None:
-        """Counts a connection that did not authenticate itself.
-
-        At most one line in ten seconds is logged for all of them.
-        """
+        """Counts a connection that did not authenticate itself. All such connections share one line in ten seconds."""
         self.strangers_refused += 1
         self.refusals.log("", f"refused {ip}: {reason}", now)
 
     def count_payload(self, message: Message) -> None:
-        """Counts the payload bytes of a received message."""
         if isinstance(message, Publish):
             self.publish_bytes_in += len(message.channel) + len(message.message)
         elif isinstance(message, Module):
@@ -142,11 +114,7 @@ class LinkStats:
 
     def counters(self) -> dict[str, int]:
         """Returns all counters by name, for `Status.counters`: `messages_in_AppendEntries`, `bytes_out`, …"""
-        totals = {
-            name: getattr(self, name)
-            for name in self.__slots__
-            if name not in ("messages_in", "messages_out", "faults", "refusals")
-        }
+        totals = {each.name: value for each in fields(self) if isinstance(value := getattr(self, each.name), int)}
         for direction, counts in (("in", self.messages_in), ("out", self.messages_out)):
             totals[f"messages_{direction}"] = sum(counts.values())
             totals |= {f"messages_{direction}_{kind.__name__}": number for kind, number in counts.items()}

@@ -1,5 +1,4 @@
-"""Limits the inbound connections that have not authenticated themselves: their number, their time, and their
-handshakes.
+"""Limits the number, the time and the handshakes of inbound connections that have not authenticated themselves.
 
 Authenticated links are never counted here (PROTOCOL 1.1).
 """
@@ -60,7 +59,6 @@ class Stranger(Handshake):
             self._strangers.queue_handshake(self)
 
     def begin(self) -> None:
-        """Starts the handshake."""
         self._is_started = True
         self._advance()
 
@@ -104,7 +102,6 @@ class Strangers:
         return min(self._config.node_timeout, _MAX_HANDSHAKE_SECONDS)
 
     def add(self, stranger: Stranger) -> None:
-        """Adds a connection."""
         self._connections[stranger] = None
         if self._closed:
             stranger.end(CLOSED)
@@ -122,7 +119,6 @@ class Strangers:
             self._stats.refuse(stranger.ip, reason, self._loop.time())
 
     def descriptors(self) -> list[int]:
-        """Returns the file descriptors of all connections."""
         return [stranger.descriptor for stranger in self._connections]
 
     def queue_handshake(self, stranger: Stranger) -> None:

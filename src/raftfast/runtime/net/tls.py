@@ -41,10 +41,7 @@ def restore_context_class() -> None:
 
 
 def load_certificates(context: ssl.SSLContext, cert: Path | None, key: Path | None, ca: Path | None) -> None:
-    """Loads the own certificate and the trusted CA into `context`.
-
-    Blocking. **Raises** ConfigError that names the file.
-    """
+    """Loads the own certificate and the trusted CA. Blocking. **Raises** ConfigError that names the file."""
     for file in filter(None, (cert, key, ca)):
         try:
             file.open("rb").close()  # errors of ssl do not name the file

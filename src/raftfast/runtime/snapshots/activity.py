@@ -55,7 +55,6 @@ class SnapshotActivity:
         self._record(self.compaction_times, "compacted the log", figures, now - began_at, f", because {reason}")
 
     def on_stalled(self, written_bytes: int, began_at: float) -> None:
-        """Warns of a compaction that has written nothing for a while."""
         now = self._clock()
         how = f"{written_bytes} bytes written in {now - began_at:.0f} s; check the disk, and what snapshot() waits for"
         self._node_log.repeated(WARNING, "a compaction makes no progress, so the log keeps growing", how, now)
@@ -76,7 +75,6 @@ class SnapshotActivity:
         self._on_transfer(self.send_times, "snapshot_sent_bytes", f"sent a snapshot to {transfer.peer}", transfer)
 
     def on_installed(self, transfer: Transfer) -> None:
-        """Records that this node has just installed a snapshot."""
         what = f"Installed snapshot from {transfer.peer}"
         self._on_transfer(self.install_times, "snapshot_installed_bytes", what, transfer)
 

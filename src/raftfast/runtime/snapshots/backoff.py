@@ -59,7 +59,6 @@ class Backoff:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether it is too early for the next attempt."""
         return self._clock() < self._retry_at
 
     def may_write(self, size: int) -> bool:
@@ -93,6 +92,5 @@ class Backoff:
             self.clear()
 
     def clear(self) -> None:
-        """Ends the delay."""
         self._waits_for_space = False
         self._retry_at = -math.inf

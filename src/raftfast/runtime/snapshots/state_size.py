@@ -47,7 +47,6 @@ class StateSize:
         self._when_stored = self._when_captured
 
     def on_restored(self) -> None:
-        """Notes that a snapshot has replaced the state."""
         self.on_captured()
         self.on_stored()
 

@@ -102,7 +102,6 @@ def refusal_of(conf: NodesConf) -> str:
 
 
 def stored_in(conf: NodesConf) -> StoredState:
-    """Returns the stored state of a parsed `nodes.conf`."""
     cluster_id = conf.vars.get("clusterId")
     raft_leader = conf.vars.get("raftLeader")
     return StoredState(

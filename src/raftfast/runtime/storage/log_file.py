@@ -100,7 +100,6 @@ class ConfFile:
     # A new file, which is synced as a whole before it gets its name
 
     def add(self, text: bytes) -> None:
-        """Writes the text of log lines."""
         write_all(self.disk, self.fd, text, self.size)
         self.grow(text)
 
