@@ -8,18 +8,21 @@ from weakref import WeakSet
 
 from raftfast.core.member import Event
 
-__all__ = ["Events", "Subscribers"]
+__all__ = ["Subscribers"]
 
 _EVENTS_KEPT = 1024
 
 
 class Subscribers:
-    """The current listeners."""
+    """The current listeners. `len()` returns their number."""
 
     def __init__(self) -> None:
         self._queues = WeakSet[asyncio.Queue[Event | None]]()
         """Weak, because a listener that is dropped without `aclose` must leave too."""
         self._ended = False
+
+    def __len__(self) -> int:
+        return len(self._queues)
 
     def tell(self, event: Event | None) -> None:
         """Passes an event to all listeners. None ends their iteration."""
@@ -32,6 +35,9 @@ class Subscribers:
         """Ends the iteration of all current and future listeners. Idempotent."""
         self._ended = True
         self.tell(None)
+
+    def listen(self) -> Events:
+        return Events(self)
 
 
 class Events:
