@@ -1,10 +1,11 @@
-"""A bus without a secret accepts only its own user and root."""
+"""A bus without a secret accepts and dials only its own user and root."""
 
 from __future__ import annotations
 
 import asyncio
 import errno
 import os
+import random
 import socket
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from recorder import CONFIG, PATIENCE, Recorder
 from client_cluster import until
 from platforms import linux_only
 from raftfast import Node, portable
-from raftfast.runtime.net import Listener, listen
+from raftfast.runtime.net import Dialer, Listener, listen
 
 NOBODY = 65534
 OF_IPV6 = [("127.0.0.1", "::ffff:127.0.0.1"), ("::1", "::1")]
@@ -65,7 +66,7 @@ async def test_node_refuses_another_user_unless_it_is_insecure(tmp_path: Path, m
 async def test_own_user_is_recognized_in_each_address_family(listens: str, dials: str) -> None:
     listener = await listen(listens, 0, Recorder(), CONFIG, is_private=True)
     with socket.socket(socket.AF_INET6 if ":" in dials else socket.AF_INET) as sock:
-        assert listener._is_private
+        assert listener.is_private
         assert await is_accepted(listener, sock, dials)
     await listener.close()
 
@@ -85,6 +86,27 @@ async def test_closed_connection_of_another_user_does_not_pass_for_roots(monkeyp
         assert len(owner.opened) == 1
     await listener.close()
     assert "refused" not in caplog.text
+
+
+@linux_only
+@pytest.mark.parametrize("ip", ["127.0.0.1", *(["::1"] if has_ipv6() else [])])
+async def test_private_dialer_connects_only_to_its_own_user(ip: str, monkeypatch) -> None:
+    owner = Recorder()
+    dialer = Dialer(owner, CONFIG, random.Random(1), backoff=(0.001, 0.004), is_private=True)
+    with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET) as port:
+        port.bind((ip, 0))
+        port.setblocking(False)
+        dialer.want({"peer": port.getsockname()[:2]})
+        await until(lambda: ("peer", "Connection refused") in owner.failed)
+        with monkeypatch.context() as patch:
+            give_away(port, patch)
+            port.listen()
+            await until(lambda: "it runs as another user" in owner.failed[-1][1])
+            with pytest.raises(BlockingIOError):
+                port.accept()
+        os.fchown(port.fileno(), os.getuid(), -1)
+        await until(lambda: bool(owner.opened))
+        await dialer.close()
 
 
 def no_netlink(*args: object) -> None:
