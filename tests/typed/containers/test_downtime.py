@@ -14,11 +14,13 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from node_cluster import until
-from raftfast import Config, Node
+from raftfast import Config, Dropped, Node, NotLinearizable, StorageError
 from raftfast.cli import run as run_command
 from raftfast.cli.node_process import unused_ports
 from raftfast.runtime.clocks import ClockWatch
+from raftfast.typed.containers.tables.ages import Ages
 from raftfast.typed.containers.tables.downtime import Downtime
+from raftfast.typed.containers.tables.tables import Tables
 
 pytestmark = pytest.mark.medium
 
@@ -255,3 +257,39 @@ async def test_write_from_an_outage_is_not_as_old_as_the_last_mark(tmp_path: Pat
             assert await values.get("new") == 1
         finally:
             await other.abort()
+
+
+async def test_write_gets_its_time_although_its_request_for_a_mark_fails(tmp_path: Path, ahead, caplog) -> None:
+    async with crashing(Node(tmp_path)) as (node,):
+        refused = asyncio.get_running_loop().create_future()
+        refused.set_exception(StorageError("no space"))
+        with patch.object(Tables, "submit", return_value=refused):
+            writing = asyncio.create_task(node.dict("d", int).set("short", 1, ttl=60))
+            await asyncio.sleep(0)
+        with patch.object(Ages, "is_due", return_value=False):
+            await writing
+    assert "record the age of keys for now: no space" in caplog.text
+    caplog.clear()
+    ahead[ALL] = HOUR
+    async with Node(tmp_path) as node:
+        assert node.dict("d", int).keys() == []
+
+
+async def test_nobody_reads_an_overdue_key_while_the_leader_makes_no_progress(tmp_path: Path, ahead, caplog) -> None:
+    config = Config(node_timeout=0.1)
+    async with Node(tmp_path, config=config) as node:
+        await node.dict("d", int).set("short", 1, ttl=60)
+    ahead[ALL] = HOUR
+    node = Node(tmp_path, config=config)
+    values = node.dict("d", int)
+    with patch.object(ClockWatch, "quorum_time", side_effect=Dropped("too few members have told their time")):
+        starting = asyncio.create_task(node.start())
+        await until(lambda: starting.done() or "the start waits" in caplog.text, "the deadline", lambda: [node])
+        errors = await asyncio.gather(node.barrier(), values.get("short"), values.add("short"), return_exceptions=True)
+        has_started = starting.done()
+    await starting
+    keys = values.keys()
+    await node.close()
+    assert list(map(type, errors)) == [NotLinearizable, NotLinearizable, Dropped]
+    assert (has_started, keys) == (False, [])
+    caplog.clear()

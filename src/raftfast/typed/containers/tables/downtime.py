@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, cast
 
-from raftfast.errors import Dropped, NotLinearizable, RaftError
+from raftfast.errors import Dropped, NodeClosed, NotLinearizable, RaftError
 from raftfast.runtime.background import Failures, run_until
 from raftfast.runtime.facts import NodeFacts
 from raftfast.version import since
@@ -86,6 +86,8 @@ class Downtime:
         self._changed = asyncio.Event()
         self._seen_rev = 0
         self._trusted_until = self._asked_at = -math.inf
+        self._is_request_lost = False
+        self._failures = Failures("ask the leader to record the age of keys", facts.log)
         self._has_counted = False
         """Whether this member has run in a swept cluster, so that its own clock has counted the lifetimes since."""
         self._marked_term = 0
@@ -111,13 +113,12 @@ class Downtime:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def _until(self, is_done: Callable[[], bool], facts: NodeFacts, patience: float) -> bool:
-        """Returns `is_done` as soon as it is true, or the node closes, or the patience ends."""
+    async def _until(self, is_done: Callable[[], bool], facts: NodeFacts, patience: float) -> None:
+        """Waits until `is_done` is true, or the node closes, or the patience ends."""
         with suppress(TimeoutError):
             async with asyncio.timeout(patience):
                 while not (is_done() or facts.closing.done()):
                     await self._changed.wait()
-        return is_done()
 
     def _stored(self) -> _Mark | None:
         item = self._tables.table(_TABLE).get(_MARK)
@@ -134,10 +135,23 @@ class Downtime:
         return True
 
     def _ask(self, facts: NodeFacts) -> None:
+        """Proposes a request for a mark. Whoever waits for that mark asks again if the request fails."""
         if facts.clock() > self._asked_at + _ASK_SECONDS:
             request = self._tables.submit(Tables.write.verb, _TABLE, {_ASKED: 0}, {_ASKED: ""}, 0.0)
-            cast(asyncio.Future[Any], request).add_done_callback(_forget)
+            cast(asyncio.Future[Any], request).add_done_callback(self._on_answer)
             self._asked_at = facts.clock()
+
+    def _on_answer(self, request: asyncio.Future[Any]) -> None:
+        error = None if request.cancelled() else request.exception()
+        self._is_request_lost = request.cancelled() or error is not None
+        if isinstance(error, Exception):
+            self._failures.note(error)
+
+    def _ask_while_waiting(self, facts: NodeFacts) -> None:
+        try:
+            self._ask(facts)
+        except RaftError as error:
+            self._failures.note(error)
 
     async def until_dated(self) -> None:
         """Waits until the keys have a time that outlasts a crash. In an outage it gives up: the write has succeeded."""
@@ -145,10 +159,16 @@ class Downtime:
         newest = self._tables.newest_waiting
 
         def is_dated() -> bool:
-            return self._ages.newest_marked() >= newest or not self._tables.rev(_TABLE, _ASKED)
+            is_answered = not (self._is_request_lost or self._tables.rev(_TABLE, _ASKED))
+            return is_answered or self._ages.newest_marked() >= newest
 
-        if facts is not None and not is_dated():
-            await self._until(is_dated, facts, facts.config.node_timeout)
+        if facts is None:
+            return
+        deadline = facts.clock() + facts.config.node_timeout
+        while not (is_dated() or facts.closing.done() or facts.clock() > deadline):
+            if self._is_request_lost:
+                self._ask_while_waiting(facts)
+            await self._until(is_dated, facts, _ASK_SECONDS)
 
     # ------------------------------------------------------------------ readers
 
@@ -189,24 +209,27 @@ class Downtime:
         return swept is None or int(swept.text) == facts.applied_term or not self._tables.has_lifetimes
 
     async def until_swept(self) -> None:
-        """Waits until the keys are gone that expired in a downtime. Gives up if the leader makes no progress."""
+        """Waits until the keys are gone that expired in a downtime.
+
+        Raises NotLinearizable if the leader makes no progress for 3 T, and NodeClosed if the node ends first.
+        """
         facts = self._facts
         if facts is None:
             return
         size = math.inf
         deadline = 0.0
-        while self.may_have_overdue and not facts.closing.done():
+        while self.may_have_overdue:
+            if facts.closing.done():
+                raise NodeClosed("the node is closed")
             if self._tables.snapshot_bytes() < size:
                 size = self._tables.snapshot_bytes()
                 deadline = facts.clock() + facts.config.proposal_timeout
             elif facts.clock() > deadline:
-                self.swept_term = facts.term
-                return
+                raise NotLinearizable("the leader has not yet removed the keys that may have expired in a downtime")
             mark = self._stored()
             has_begun = mark is not None and mark.term == facts.term
             if not has_begun and facts.applied_term == facts.term:
-                with suppress(RaftError):  # the leader's next poll does the same
-                    self._ask(facts)
+                self._ask_while_waiting(facts)
             await self._until(lambda: self._is_swept(facts), facts, POLL_SECONDS if has_begun else _TERM_POLL_SECONDS)
 
     # ------------------------------------------------------------------ the leader
@@ -303,9 +326,3 @@ async def _repeat(what: str, step: Callable[[NodeFacts], Awaitable[None]], facts
         except Exception as error:
             failures.note(error)
             await asyncio.sleep(POLL_SECONDS)
-
-
-def _forget(request: asyncio.Future[Any]) -> None:
-    """Takes the error of a request. The write behind it reports the same outage to its caller."""
-    if not request.cancelled():
-        request.exception()
