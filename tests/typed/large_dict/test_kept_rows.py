@@ -434,6 +434,14 @@ def test_warning_names_why_many_rows_are_objects(
         assert f"because most have {cause}" in text
 
 
+def test_warning_counts_the_records_inside_few_rows(caplog: pytest.LogCaptureFixture) -> None:
+    shop = shop_after("for n in range(20): s.carts[n] = Cart([Order()] * 5000)")
+    with caplog.at_level(logging.WARNING):
+        sizes.RecordWatch(shop._inner.plan).check_fields(vars(shop))
+    (text,) = caplog.messages
+    assert text.startswith("Shop.carts holds about 100,000 records of the class Order")
+
+
 def test_large_kept_row_is_not_written_on_the_event_loop() -> None:
     shop = shop_after("d[a] = d[b] = Order(list(range(10_000)))")
     with pytest.raises(TooLarge):
