@@ -97,10 +97,10 @@ def test_watch_gives_each_change_until_the_node_closes(tmp_path: Path) -> None:
                 seen.acquire()
             watchers = node.call(lambda: node._inner._machine.access().tables._watchers["dict:config"])
             for _ in config.watch():
-                assert len(watchers) == 2
+                assert len(list(watchers)) == 2
                 break
             node.barrier()
-            assert len(watchers) == 1, "who does not look any more is forgotten"
+            assert len(list(watchers)) == 1, "who does not look any more is forgotten"
             with pytest.raises(TimedOut), blocking.timeout(0.01):
                 list(config.watch())
         assert watching.result() is None

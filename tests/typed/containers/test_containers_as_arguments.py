@@ -92,6 +92,6 @@ async def test_set_many_copies_a_shared_dict_as_it_was_at_the_call(tmp_path: Pat
         await source.set_many(numbers)
         copying = asyncio.create_task(target.set_many(source))
         await asyncio.sleep(0)
-        source._tables._drop("dict:source", "1999")  # as if a command were applied between two steps
+        source._tables._rows.drop("dict:source", "1999")  # as if a command were applied between two steps
         await copying
         assert dict(target) == numbers

@@ -100,7 +100,7 @@ async def test_reader_that_ends_later_keeps_nothing(tmp_path: Path, kind: str, e
         start_timers(node)
         async with AsyncExitStack() as stack:
             if ending == "lapsed":
-                held._hold_until(engine_of(node).lease_clock(), engine_of(node))
+                held._hold_until(engine_of(node).lease_clock())
             elif ending == "timeout around a job":
                 await node.queue("other", int).put(1)
                 timeout = await stack.enter_async_context(asyncio.timeout(None))
@@ -130,7 +130,7 @@ async def test_generator_that_another_task_reads_keeps_its_lease(tmp_path: Path,
         start_timers(node)
         await assert_renewed(node)
         if is_lost:
-            held._hold_until(engine_of(node).lease_clock(), engine_of(node))
+            held._hold_until(engine_of(node).lease_clock())
             assert await held.renew()  # too late
             with pytest.raises(LeaseLost):
                 await anext(stream)

@@ -65,7 +65,7 @@ def lose(held: Any) -> None:
     if isinstance(held, blocking.Lease | blocking.Job):
         held._inner._until = 0.0
     else:
-        held._hold_until(0.0, held._facts)
+        held._hold_until(0.0)
 
 
 def lose_and_check(held: Any) -> None:

@@ -103,7 +103,7 @@ async def test_worker_goes_on_after_it_has_lost_a_job(tmp_path: Path, caplog: py
         async def work(job: Job[int]) -> None:
             attempts.append(job.attempt)
             if job.attempt == 1:
-                job._hold_until(0.0, node._running())
+                job._hold_until(0.0)
                 await asyncio.sleep(PATIENCE)
 
         await jobs.put(1)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -22,19 +23,20 @@ _MAX_TRIAL = 300.0
 """Seconds for which a suspect keeps other ones from its process. A job may never end, or wait for another one."""
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Offer:
     """A job that was fetched for a worker."""
 
-    __slots__ = ("fetch", "is_open", "key", "text", "token")
+    fetch: Fetch
+    key: str
+    text: str
+    token: int
+    """0 if the job has no lease, because it is for `get`."""
+    is_open: bool = True
+    """For `get`: whether the item has neither reached its caller nor gone back. The caller's thread clears it."""
 
-    def __init__(self, fetch: Fetch, key: str, text: str, token: int) -> None:
-        self.fetch = fetch
-        self.key = key
-        self.text = text
-        self.token = token
-        """0 if the job has no lease, because it is for `get`."""
-        self.is_open = True
-        """For `get`: whether the item has neither reached its caller nor gone back. The caller's thread clears it."""
+    def give_back(self, pause: float = 0.0) -> None:
+        self.fetch.give_back([self], pause)
 
 
 class Fetch:
