@@ -183,6 +183,31 @@ def test_lazy_settings_are_not_woken(shop) -> None:
     assert kind.run.function.__globals__["WOKEN"] == []
 
 
+UNREADABLE = """
+class Unset:
+    def __get__(self, instance, owner):
+        raise RuntimeError("not configured")
+class Settings:
+    rate = Unset()
+def looped(): pass
+looped.__wrapped__ = looped
+HUGE = 10**5000
+FEE = {}
+"""
+
+
+@pytest.mark.parametrize("part", ["Settings.rate", "looped", "HUGE"])
+def test_part_that_cannot_be_read_is_named_once_and_the_rest_is_checked(shop, part: str, caplog) -> None:
+    body = f"self.value = {part}\nself.value = {part}\nreturn [[FEE, time.time()]]"
+    old = code_of(shop(body, top=UNREADABLE.format(1)))
+    (warning,) = caplog.messages
+    assert f"of Shop are checked for nondeterminism and for changes without `{part}`" in warning
+    assert "uses `time.time`" in old.refusals[0]
+    for changed, new in {"FEE": (body, 2), "its body": (f"{body} * 2", 1)}.items():
+        (change,) = code_of(shop(new[0], top=UNREADABLE.format(new[1]))).changes_since(old.text)
+        assert change.part == changed
+
+
 def test_class_without_source_is_left_alone() -> None:
     names: dict[str, Any] = {}
     text = (

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import builtins
 import inspect
+import logging
 import os
 import sys
 import sysconfig
@@ -18,6 +19,7 @@ from functools import cache
 from types import FunctionType, ModuleType
 from typing import Any, get_args, get_origin
 
+from raftfast.errors import describe
 from raftfast.typed.values.annotations import class_hints
 
 from .local_values import is_chance, is_local, is_local_call
@@ -34,6 +36,8 @@ _SELF = object()
 """The value of the first argument of a method of the state."""
 
 _Names = dict[str, Any]
+
+_log = logging.getLogger("raftfast.node")
 
 
 @cache
@@ -56,11 +60,28 @@ class Sources:
         """The user's classes in the fields."""
         self.class_definition = cache(definition_of)
         """Python may parse a whole file to find a class. Nobody changes these trees."""
+        self._has_warned = False
         self._add_records(hints.values())
+
+    @contextmanager
+    def attempt(self, part: ast.AST | str) -> Iterator[None]:
+        """Skips a part that can't be read. The user's objects may raise anything, and the data must open anyway."""
+        try:
+            yield
+        except Exception as error:
+            if not self._has_warned:
+                _log.warning(
+                    "the commands of %s are checked for nondeterminism and for changes without %s, and perhaps "
+                    "without other parts: reading it raised %s",
+                    self.state.__name__,
+                    part if isinstance(part, str) else f"`{ast.unparse(part)}`",
+                    describe(error),
+                )
+            self._has_warned = True
 
     def _add_records(self, hints: Iterable[Any]) -> None:
         for hint in hints:
-            with suppress(Exception):  # as in `Source`
+            with self.attempt("the methods of a record"):
                 self._add_records(get_args(hint))
                 kind = get_origin(hint) or hint
                 if isinstance(kind, type) and kind not in self.records and self.is_users(kind):
@@ -78,10 +99,7 @@ class Sources:
 
 
 class Source:
-    """The source of one method of a `State`, and of the code that it uses.
-
-    The constructor never raises. After an error, the rest of that source stays unread and unchecked.
-    """
+    """The source of one method of a `State`, and of the code that it uses. The constructor never raises."""
 
     def __init__(self, sources: Sources, method: Callable[..., Any]) -> None:
         self.parts: dict[str, int] = {}
@@ -91,7 +109,7 @@ class Source:
         self._sources = sources
         self._seen: set[object] = set()
         self._is_vouched_for = False
-        with suppress(Exception):  # the user's objects may raise anything, and the data must open all the same
+        with sources.attempt("a whole command"):
             self._read_function(inspect.unwrap(method), "", is_of_state=True)
 
     def _add(self, name: str, text: str) -> None:
@@ -102,8 +120,10 @@ class Source:
         """Lets the parts that are read meanwhile count for the digests, but not as nondeterministic."""
         before = self._is_vouched_for
         self._is_vouched_for |= applies
-        yield
-        self._is_vouched_for = before
+        try:
+            yield
+        finally:
+            self._is_vouched_for = before
 
     def _note_local(self, node: ast.AST, names: _Names) -> None:
         if not (self.local_use or self._is_vouched_for):
@@ -171,8 +191,8 @@ class Source:
             if isinstance(base, ModuleType):
                 value = vars(base).get(node.attr)
             elif isinstance(base, type):
-                with suppress(Exception):  # a descriptor of the user
-                    value = getattr(base, node.attr)
+                with self._sources.attempt(node):
+                    value = getattr(base, node.attr, None)
         kind = type(value)
         is_plain = issubclass(kind, (type, *_CONSTANTS)) or kind.__module__ == "builtins"
         is_known = value is os.environ or kind is self._sources.command_class or kind is type(_library_folders)
@@ -183,18 +203,19 @@ class Source:
         calls = [each for each in nodes if isinstance(each, ast.Call)]
         is_seeded = any(each.args and ast.unparse(each.func).rpartition(".")[2] == "seed" for each in calls)
         for node in nodes:
-            value = self._value_of(node, names)
-            name = node.attr if isinstance(node, ast.Attribute) else node.id if isinstance(node, ast.Name) else ""
-            if is_local(value) or (is_chance(value) and not is_seeded):
-                if node not in unread:
-                    self._note_local(node, names)
-            elif isinstance(node, ast.Call):
-                self._search_call(node, names, is_read=node not in unread)
-            elif name.isupper() and _is_constant(value):
-                self._add(name, repr(value))
-            elif value is not None and not isinstance(value, type | ModuleType):
-                is_of_state = isinstance(node, ast.Attribute) and hasattr(self._sources.state, name)
-                self._follow(value, is_of_state=is_of_state)
+            with self._sources.attempt(node):
+                value = self._value_of(node, names)
+                name = node.attr if isinstance(node, ast.Attribute) else node.id if isinstance(node, ast.Name) else ""
+                if is_local(value) or (is_chance(value) and not is_seeded):
+                    if node not in unread:
+                        self._note_local(node, names)
+                elif isinstance(node, ast.Call):
+                    self._search_call(node, names, is_read=node not in unread)
+                elif name.isupper() and _is_constant(value):
+                    self._add(name, repr(value))
+                elif value is not None and not isinstance(value, type | ModuleType):
+                    is_of_state = isinstance(node, ast.Attribute) and hasattr(self._sources.state, name)
+                    self._follow(value, is_of_state=is_of_state)
 
     def _search_call(self, call: ast.Call, names: _Names, *, is_read: bool) -> None:
         called = self._value_of(call.func, names)
@@ -222,8 +243,9 @@ class Source:
 
     def _read_records_in(self, annotation: ast.AST | None, names: _Names) -> None:
         for node in ast.walk(annotation) if annotation else ():
-            if isinstance(kind := self._value_of(node, names), type):
-                self._read_record(kind, None)
+            with self._sources.attempt(node):
+                if isinstance(kind := self._value_of(node, names), type):
+                    self._read_record(kind, None)
 
     def _read_record(self, kind: type, call: ast.Call | None) -> None:
         """Adds the defaults of a class. With a `call`, it searches those whose value that call does not give."""
