@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
+import threading
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
 
 from client_cluster import site, until
+from node_cluster import PATIENCE
 from raftfast import Config, Node, RaftError, Rejected, StorageError, cli
 from raftfast.core.member import Need
+from raftfast.node.internals import run_of
 from raftfast.runtime.snapshots.compaction import Compaction
 from raftfast.testing import Cluster
 from written_releases import Releases
@@ -280,3 +284,49 @@ async def test_last_snapshot_has_all_answered_calls(shops, tmp_path, monkeypatch
         starting.cancel()
         await asyncio.wait([starting])
         assert vars(state)["balance"] - paid in (0, 99, 100)  # one call may have got no answer
+
+
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("is_called", [False, True])
+async def test_slow_stop_is_graceful_unless_a_client_answers_a_call(shops, tmp_path, monkeypatch, is_called) -> None:
+    write = Compaction._write_state
+    is_writing, may_end = threading.Event(), threading.Event()
+    async with site(tmp_path, 1, settings={"node_timeout": 1.0}, each=lambda: {"state": shops["first"]()}) as made:
+        client = await made.client(state=shops["first"]())
+        await client.state.pay(100)
+        monkeypatch.setattr(
+            Compaction, "_write_state", lambda *args: is_writing.set() or (may_end.wait(PATIENCE) and write(*args))
+        )
+        closing = asyncio.create_task(made.members[0].close())
+        await until(is_writing.is_set)
+        await (client.state.pay(100) if is_called else asyncio.sleep(0.6))
+        may_end.set()
+        await closing
+        assert json.loads((tmp_path / "server-0" / "raftfast.code").read_text())["has_stopped"] is not is_called
+        with pytest.raises(StorageError, match="calls of pay") if is_called else nullcontext():
+            assert (await made.server(0, state=shops["changed"]())).state.balance == 100
+
+
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("end", [Node.close, Node.abort])
+async def test_last_call_of_a_dropped_node_is_not_replayed_with_other_code(shops, tmp_path, end) -> None:
+    async with Node(tmp_path / "data", state=shops["first"]()) as node:
+        await run_of(node).store_last_state(PATIENCE)
+        await node.state.pay(100)
+        await end(node)
+    with pytest.raises(StorageError, match="calls of pay"):
+        await Node(tmp_path / "data", state=shops["changed"]()).start()
+
+
+async def test_dropped_node_stops_gracefully_while_other_members_are_called(shops) -> None:
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        dropped, other = await cluster.followers()
+        await dropped.state.pay(50)
+        await asyncio.gather(dropped.state.pay(50), run_of(dropped).store_last_state(PATIENCE))
+        await other.state.pay(100)
+        await until(lambda: dropped.state.balance == 200)
+        await dropped.close()
+        await deployed(cluster, kinds, shops["rewritten"], [cluster.nodes.index(dropped)])
+        await until(lambda: all(node.ready and node.state.balance == 200 for node in cluster.nodes))
+        assert counted(cluster.nodes, "snapshots_installed") == 0

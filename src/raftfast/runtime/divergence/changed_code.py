@@ -68,7 +68,11 @@ class CodeWatch:
         self._files = files
         self._written: CodeRecord | None = None
         self._is_writing = False
-        self._has_stopped = False
+        self._is_ending = False
+        self._held_until = -math.inf
+        """Until when the clients get no entry, and so answer no call."""
+        self._answered = (math.inf, 0, 0.0)
+        """As the last snapshot was ordered: the index that it must have, `_own_answers`, and the time of any answer."""
         self._killed_at = 0
         """The last index of the log at this start, unless the run before has stopped gracefully."""
         self._seen_call = self._stored_call = code.last_call()
@@ -137,7 +141,7 @@ class CodeWatch:
         is_installed = self._driver.storage.stored_index >= member.installed_app[0]
         if not self._code.text or member.raft.doubt or not is_installed:
             return None
-        record = CodeRecord(self._code.text, member.doubt.code_since, self._has_stopped)
+        record = CodeRecord(self._code.text, member.doubt.code_since, self._is_ending and self._has_stored_answers())
         return None if record == self._written else record
 
     def _write_if_due(self) -> bool:
@@ -163,22 +167,22 @@ class CodeWatch:
 
     def record(self) -> Procedure[None]:
         """Brings the record up to date. A start runs it before the node answers a call."""
-        for _ in range(2):  # a write in progress may be outdated
+        for _ in range(3):  # a write in progress may be outdated, and a late answer may outdate the next one
             self._write_if_due()
             while self._is_writing and not self._member.closed:
                 yield
 
-    def finish_answers(self) -> Procedure[None]:
-        """Lets the snapshot of `end` have all calls that this member and its clients answer. It must take no new call.
+    def _finish_answers(self) -> Procedure[None]:
+        """Lets the last snapshot have this member's open calls, and all that its clients answer.
 
         Clients wait for half a node timeout at most, so that a large state costs them no call.
         """
         driver = self._driver
         member = self._member
         raft = member.raft
-        if not self._code.text or raft.doubt or driver.compaction.is_over:
+        if not self._code.text or raft.doubt:
             return
-        deadline = driver.world.clock() + member.config.node_timeout / 2
+        deadline = self._held_until = driver.world.clock() + member.config.node_timeout / 2
         driver.feeds.send_to_all(driver.world.clock())
         driver.feeds.hold(deadline)
         sent = raft.commit_index
@@ -188,13 +192,32 @@ class CodeWatch:
                 return
             yield
 
-    def end(self) -> Procedure[None]:
-        """Does `procedures.end`, and records that if the stored state has what this run and a killed one answered."""
+    def store(self) -> Procedure[None]:
+        """Does `procedures.end`. The member may go on answering calls."""
         raft = self._member.raft
-        answered = max(raft.last_applied, min(self._killed_at, raft.log.last_index))
+        if not self._driver.compaction.is_over:
+            yield from self._finish_answers()
+            index = max(raft.last_applied, min(self._killed_at, raft.log.last_index))
+            self._answered = (index, self._own_answers(), self._member.proposals.pending.answered_at)
         yield from procedures.end(self._driver)
-        self._has_stopped = self._driver.storage.stored_index >= answered
+
+    def end(self) -> Procedure[None]:
+        """Does `store`, and records whether the stop is graceful. The caller must stop the driver at once."""
+        yield from self.store()
+        self._is_ending = True
         yield from self.record()
+
+    def _own_answers(self) -> int:
+        return sum(self._member.proposals.pending.times.counts)
+
+    def _has_stored_answers(self) -> bool:
+        """Returns whether the stored state has all calls that this run, its clients or a killed run have answered."""
+        proposals = self._member.proposals
+        index, own_answers, answered_at = self._answered
+        has_later_calls = proposals.pending.answered_at != answered_at or proposals.calls.forwarded.count
+        if self._own_answers() != own_answers or (has_later_calls and self._driver.world.clock() >= self._held_until):
+            index = max(index, self._member.raft.commit_index)
+        return self._driver.storage.stored_index >= index
 
     def tick(self) -> None:
         """Call it about once a second."""
