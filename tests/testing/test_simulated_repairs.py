@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from raftfast.core.member.doubt import Doubt
 from raftfast.runtime.divergence import comparison
 from raftfast.runtime.divergence.changed_code import CodeWatch
 from raftfast.runtime.divergence.verdicts import RepairPauses, verdict_of
@@ -49,6 +50,30 @@ def test_run_fails_if_the_earlier_verdict_does_not_count(monkeypatch) -> None:
     monkeypatch.setattr(comparison, "verdict_of", lambda votes, count, standing: verdict_of(votes, count, None))
     with pytest.raises(SimulationFailure, match="another state than the one that was acknowledged"):
         run("quiet_changes")
+
+
+def test_run_fails_if_the_leader_counts_more_than_the_majority(monkeypatch) -> None:
+    monkeypatch.setattr(comparison, "verdict_of", lambda votes, count, standing: votes[0])
+    with pytest.raises(SimulationFailure, match="another state than the one that was acknowledged"):
+        run("changed_leader")
+
+
+def test_run_fails_if_an_outvoted_leader_does_not_hand_over(monkeypatch) -> None:
+    monkeypatch.setattr(comparison.Comparison, "_hand_over", lambda self, successors: None)
+    monkeypatch.setattr(Doubt, "_find_successor", lambda self, leadership, now: None)
+    with pytest.raises(SimulationFailure, match=r"do not end equal|has answered no call"):
+        run("changed_leader")
+
+
+def test_run_fails_if_repairs_overlap(monkeypatch) -> None:
+    on_order = comparison.Comparison._on_order
+
+    def take_for_own(self, index: int, chosen: str, *rest: int) -> None:
+        on_order(self, index, chosen if self._member.raft.is_leader else self._member.node_id, *rest)
+
+    monkeypatch.setattr(comparison.Comparison, "_on_order", take_for_own)
+    with pytest.raises(SimulationFailure, match="repaired at the same time"):
+        run("lasting_dice")
 
 
 def test_run_fails_if_repairs_do_not_pause(monkeypatch) -> None:

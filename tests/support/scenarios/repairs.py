@@ -318,6 +318,10 @@ class Repairs(Simulation):
         right = self._settle()
         count = len(self.workload.truth.applied)
         self._serve(timeouts, each_timeout)
+        self._settle_after_calls(right, count)
+
+    def _settle_after_calls(self, right: int, count: int) -> None:
+        """`right` is the total after the first `count` commands."""
         self._settle()
         for command in self.workload.truth.applied[count:]:
             right = _next_total(right, command.inner, self.release.fee)
@@ -391,6 +395,16 @@ class Repairs(Simulation):
             node.ledger.total += self.rng.choice((1, 1, 2))
         self._settle(right)
 
+    def changed_leader(self) -> None:
+        """In a busy cluster, the state of most voters counts, and not that of the leader."""
+        right = self._settle()
+        if len(self._voters()) > 2:
+            count = len(self.workload.truth.applied)
+            self.leader().ledger.total += 1
+            self.propose(self.leader(), default_command(self.rng))
+            self._serve(4)
+            self._settle_after_calls(right, count)
+
     def lasting_dice(self) -> None:
         """If no repair helps, repairs become rare, and the cluster keeps serving."""
         timeouts = 2 * _LONGEST_PAUSE
@@ -405,4 +419,4 @@ class Repairs(Simulation):
         self._settle()
 
 
-EPISODES = ("false_verdicts", "graceful_deploy", "kill_and_change", "quiet_changes", "lasting_dice")
+EPISODES = ("false_verdicts", "graceful_deploy", "kill_and_change", "quiet_changes", "changed_leader", "lasting_dice")
