@@ -20,6 +20,7 @@ from raftfast.runtime.divergence.digests import Digest
 from raftfast.runtime.divergence.verdicts import RepairPauses, verdict_of
 from raftfast.runtime.storage.kept_files import KeptFiles
 from raftfast.testing import Cluster
+from written_releases import Releases
 
 pytestmark = pytest.mark.usefixtures("quick_comparisons")
 
@@ -196,6 +197,111 @@ async def test_allowed_update_causes_no_repair(old: Any, new: Any) -> None:
             assert counted(cluster.nodes, "states_different") == 0
         await compared(cluster.nodes)
         assert counted(cluster.nodes, "states_different") == 0
+
+
+@pytest.mark.slow
+async def test_client_of_a_member_that_has_replaced_a_model_is_not_repaired(tmp_path) -> None:
+    old, new = flags_of(Model), flags_of(Plain)
+    async with site(tmp_path, 3, each=lambda: {"state": old()}) as made:
+        await made.members[0].state.put("first")
+        updated = next(at for at, node in enumerate(made.members) if not node.is_leader)
+        await made.members[updated].close()
+        made.members[updated] = await made.server(updated, state=new())
+        await made.members[updated].compact()
+        client = await made.client(state=old(), peers=[made.peers[updated]])
+        assert client.state.flags["first"].model_fields_set == {"share"}  # the snapshot could not tell
+        await compared(made.members, 12)
+        assert (counted([client]), counted(made.members, "states_different")) == (0, 0)
+
+
+FLAGS = """
+import dataclasses, pydantic, raftfast
+
+{head}
+    share: int = 0
+    {field}
+
+class Flags(raftfast.State):
+    flags: dict[str, Flag]
+
+    @raftfast.command
+    def put(self, name: str) -> None:
+        self.flags[name] = Flag({given})
+"""
+
+DATACLASS = "@dataclasses.dataclass\nclass Flag:"
+
+LOSSES = {
+    "a written field": {"head": DATACLASS, "field": "owner: str = ''", "given": "owner=name"},
+    "model_fields_set": {"head": "class Flag(pydantic.BaseModel):", "field": "", "given": ""},
+}
+"""Agreed programs that store more than a dataclass with `share`."""
+
+
+@pytest.fixture(params=LOSSES)
+def full_and_lacking(request, tmp_path, monkeypatch) -> list[Any]:
+    releases = Releases(tmp_path, monkeypatch)
+    parts = (LOSSES[request.param], {"head": DATACLASS, "field": "", "given": ""})
+    return [releases.load(FLAGS.format(**each)).Flags for each in parts]
+
+
+def flag_of(node: Node[Any]) -> object:
+    flag = node.state.flags.get("ann")
+    return repr(flag), getattr(flag, "model_fields_set", None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sends_snapshot", [False, True])
+async def test_what_a_rolled_back_member_loses_does_not_spread_and_is_repaired(full_and_lacking, sends_snapshot):
+    full, lacking = full_and_lacking
+    kinds = [full]
+    config = Config(node_timeout=1.0, trim_keep=0, trim_keep_time=0)
+    async with Cluster(3, state=lambda: kinds[-1](), config=config) as cluster:
+        nodes = cluster.nodes
+        await until(lambda: all(node.status().agreed_program for node in nodes))
+        kinds.append(lacking)
+        await cluster.restart(nodes[0])
+        kinds.append(full)
+        await until(lambda: all(node.ready for node in cluster.nodes))
+        if sends_snapshot:
+            await cluster.nodes[1].close()
+        await cluster.nodes[2].state.put("ann")
+        right = flag_of(cluster.nodes[2])
+        await cluster.nodes[0].barrier()
+        await cluster.nodes[0].compact()
+        if sends_snapshot:
+            if not cluster.nodes[0].is_leader:
+                await cluster.nodes[2].transfer_leadership(cluster.nodes[0].node_id)
+            await cluster.nodes[2].state.put("bob")
+            for at in (0, 2):
+                await cluster.nodes[at].barrier()
+                await cluster.nodes[at].compact()
+            await cluster.restart(cluster.nodes[1])
+            await until(lambda: cluster.nodes[1].ready and "bob" in cluster.nodes[1].state.flags)
+            assert flag_of(cluster.nodes[1]) == right
+        await cluster.restart(cluster.nodes[0])
+        await until(lambda: counted(cluster.nodes))
+        assert [flag_of(node) for node in cluster.nodes] == [right] * 3
+
+
+@pytest.mark.slow
+async def test_members_end_with_one_order_of_keys_after_an_update_to_a_typed_dict(tmp_path, monkeypatch) -> None:
+    releases = Releases(tmp_path, monkeypatch)
+    text = FLAGS.replace("share: int = 0", "share: int").replace("pydantic", "typing")
+    old, new = (
+        releases.load(text.format(head=head, field="owner: str", given="owner=name, share=1")).Flags
+        for head in (DATACLASS, "class Flag(typing.TypedDict):")
+    )
+    kinds = [old]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        kinds.append(new)
+        for at in range(3):
+            await cluster.restart(cluster.nodes[at])
+            await until(lambda: all(node.ready for node in cluster.nodes))
+            await cluster.nodes[at].state.put(str(at))
+        right = {name: {"share": 1, "owner": name} for name in "012"}
+        await until(lambda: len({repr(node.state.flags) for node in cluster.nodes}) == 1)
+        assert [node.state.flags for node in cluster.nodes] == [right] * 3
 
 
 def votes(text: str) -> list[Digest]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
 import selectors
 from random import Random
 from types import SimpleNamespace
@@ -16,11 +17,15 @@ from raftfast import Config, State
 from raftfast.runtime.background import NODE_LOG
 from raftfast.runtime.facts import NodeFacts
 from raftfast.typed.shared import Machine, NodeCalls, Shared
+from raftfast.typed.state.layout import lacked_names
+from raftfast.typed.values.records import FIELDS_SET
 from raftfast.typed.versions import Versions
 from raftfast.version import LEVEL
 from updated_members import sweep
 
 from .sites import CLIENT, MEMBERS
+
+_FIELDS_SET = re.compile(rb'"__fields_set__\?":\[[^]]*]')
 
 
 class _Clock(selectors.SelectSelector):
@@ -46,6 +51,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 class Snapshot(NamedTuple):
     index: int = 0
     text: bytes = b""
+    lacks_fields_set: bool = False
+    """Whether it goes back to a member that had another class in place of an agreed pydantic model."""
 
 
 class _Facts(NodeFacts):
@@ -96,6 +103,7 @@ class ListNode(Shared[Any]):
         self._router.cluster_level = lambda: LEVEL
         self._answers: dict[int, asyncio.Future[bytes | None]] = {}
         self.applied = 0
+        self._has_lost_fields_set = False
         if stored.index:
             self.install(stored)
         if state is not None:  # `Machine.begin` would also start the sweeper, which reads the real clock
@@ -136,11 +144,15 @@ class ListNode(Shared[Any]):
             self._store()
 
     def snapshot(self) -> Snapshot:
-        return Snapshot(self.applied, b"".join(self._router.snapshot()))
+        own, agreed = self._router.own, self._router.agreed
+        lacked = lacked_names(agreed.text(), own._inner.forms.program.text()) if own is not None and agreed else ()
+        text = b"".join(self._router.snapshot())
+        return Snapshot(self.applied, text, self._has_lost_fields_set or FIELDS_SET in lacked)
 
     def install(self, snapshot: Snapshot) -> None:
         self._router.restore([snapshot.text])
         self.applied = snapshot.index
+        self._has_lost_fields_set = snapshot.lacks_fields_set
 
     def _store(self) -> None:
         self._router.wants_compaction = False
@@ -154,12 +166,25 @@ class ListNode(Shared[Any]):
         return self.snapshot().text
 
     async def barrier(self) -> None:
+        """Also compares the nodes.
+
+        Only one difference is true, and needs a repair: after a rollback to a pydantic model, a node has lost the
+        `model_fields_set` that the other class could not hold. No repair could help while a member runs that class.
+        """
         self.follow()
         peers = [each for each in self._site.nodes.values() if each.applied == self.applied and each.facts.is_ready]
-        states: dict[str, bytes] = {}
-        for form, pieces in filter(None, (each._router.compared_state() for each in peers)):
-            state = b"".join(pieces)
-            assert states.setdefault(form, state) == state, f"a false verdict: {states[form][-900:]} {state[-900:]}"
+        firsts: dict[str, tuple[ListNode, bytes]] = {}
+        for node in sorted(peers, key=lambda each: each._has_lost_fields_set):
+            if (compared := node._router.compared_state()) is None:
+                continue
+            state = b"".join(compared[1])
+            first, right = firsts.setdefault(compared[0], (node, state))
+            if state != right:
+                is_true = node._has_lost_fields_set and _FIELDS_SET.sub(b"", state) == _FIELDS_SET.sub(b"", right)
+                assert is_true, f"a false verdict: {right[-900:]} {state[-900:]}"
+                assert all(FIELDS_SET not in each for each in node._router.lacked_fields().values()), "a futile repair"
+                node.install(first.snapshot())
+                node._store()
 
     async def compact(self) -> None:
         self._store()

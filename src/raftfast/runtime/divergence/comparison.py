@@ -77,6 +77,7 @@ class Comparison:
         self._pace = pace
         self._digests = Digests(driver, code)
         self._repair = Repair(driver, self._digests, code, files)
+        driver.member.doubt.fuller_members = lambda: code.fuller_members(driver.member.node_id)
         self._pauses = RepairPauses(pace.first_repair_pause, pace.longest_repair_pause)
         self.differing: dict[str, int] = {}
         """The members whose state differed from this leader's at their last comparison, each with the term of that."""
@@ -99,6 +100,7 @@ class Comparison:
         self._repair.tick()
         if not is_ready(member, now):
             return
+        self._hand_over(member.doubt.better_senders(now))
         if not self._has_started and (info := member.leader_link) is not None and self._may_repair:
             self._send(info.link, Module(COMPARISON, _STARTED, b"0"))
         self._has_started = True
@@ -267,8 +269,14 @@ class Comparison:
             self._round.has_order = True
             self._tell(self._peers(), _message(_ORDER, self._round.index, chosen, *order))
             self._on_order(self._round.index, chosen, *order)
-        if member.node_id in wrong and raft.accepts_proposals and (able := list(filter(raft.may_lead_next, right))):
-            member.transfer(able[0], now)
+        if member.node_id in wrong:
+            self._hand_over(right)
+
+    def _hand_over(self, successors: list[str]) -> None:
+        member = self._member
+        if member.raft.accepts_proposals and (able := list(filter(member.raft.may_lead_next, successors))):
+            member.transfer(able[0], member.now)  # at a later time, that voter may count as dead
+            self._driver.schedule()
 
     def _may_order(self, now: float) -> bool:
         doubt = self._member.doubt

@@ -46,6 +46,10 @@ class Code:
         """Returns whether `compared_state` gives the `LeveledMachine.compared_part` of `snapshot`."""
         return False
 
+    def fuller_members(self, node_id: str) -> list[str]:
+        """Returns the members that store all fields of the agreed program, if this one does not."""
+        return []
+
 
 class Files(Protocol):
     """The files in a member's folder. The calls block, and raise OSError or StorageError."""
