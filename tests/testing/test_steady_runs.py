@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 from raftfast import Config
 from raftfast.testing import CALM, Simulation
 from raftfast.testing.world.process import _Driver
+from scenarios.runs import without_steady_path
 from steady_events import count_steady_events
 
 
@@ -18,7 +20,6 @@ from steady_events import count_steady_events
 def test_simulation_uses_the_steady_path_unless_it_is_turned_off(
     whole_turns: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Simulation, "whole_turns", whole_turns)
     steps = count_steady_events(monkeypatch)
     turns = [0]
     take = _Driver._carry_out
@@ -30,7 +31,8 @@ def test_simulation_uses_the_steady_path_unless_it_is_turned_off(
     monkeypatch.setattr(_Driver, "_carry_out", counted_turn)
     faults = replace(CALM, crash=0.05, cut=0.1)
     for seed in range(4):  # each run draws how busy its clients are
-        Simulation(seed, 3, config=Config(node_timeout=1.0), faults=faults, keep=10).run(10.0)
+        with without_steady_path() if whole_turns else nullcontext():
+            Simulation(seed, 3, config=Config(node_timeout=1.0), faults=faults, keep=10).run(10.0)
     print(turns, dict(steps))
     if whole_turns:
         assert not steps

@@ -14,7 +14,7 @@ from typing import NoReturn
 
 from raftfast.config import Config
 from raftfast.core.consensus import Standing
-from raftfast.core.member import Origin, PeerNames, Phase
+from raftfast.core.member import PeerNames, Phase
 from raftfast.core.metadata.entries import NodeForget
 from raftfast.core.metadata.state import ClusterState
 from raftfast.runtime.ready import is_ready
@@ -102,8 +102,7 @@ class Simulation:
     `nodes` is the list of all `SimulatedNode` objects. Times are virtual seconds.
     """
 
-    whole_turns = False
-    """Whether to disable the steady path on all nodes, for comparison."""
+    _checks_class = Checks
 
     def __init__(
         self,
@@ -158,12 +157,12 @@ class Simulation:
         self.timeline = Timeline()
         self.trace: Trace = Trace(keep)
         self.nodes: list[SimulatedNode] = []
-        self.checks: Checks = Checks(self.nodes, self.config.max_sessions, one_cluster=bool(listed))
+        self.checks: Checks = self._checks_class(self.nodes, self.config.max_sessions, one_cluster=bool(listed))
         self.network = Network(self.timeline, self.rng, self.faults)
         self.network.codec = self.rng.random() < 0.1
-        self.workload = Workload(self, self.checks, command)
-        self.operators = Operators(self, lambda: self.storm.is_active)
-        self.storm: Storm = Storm(self, self.operators)
+        self.workload = Workload(self, command)
+        self.operators = Operators(self)
+        self.storm: Storm = Storm(self)
         self.cluster_id: str | None = None
         self.is_healed = False
         self._small_budget = self.rng.random() < 0.3
@@ -189,10 +188,6 @@ class Simulation:
         if not self.names.listed or node.name in self.names.listed:
             return self.names
         return PeerNames(tuple(sorted((*self.names.listed, node.name))))
-
-    def successor_of(self, node: SimulatedNode, origin: Origin) -> SimulatedNode | None:
-        """Returns the client that takes over the data directory of a starting node, or None if a new process does."""
-        return None
 
     def node_at(self, host: str) -> SimulatedNode | None:
         """Returns the node with this IP address or host name. If two nodes share a name, picks one at random."""
@@ -593,7 +588,6 @@ class _FailureReport:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         # show the machine's own error as the cause, not the place where it was noticed
         if isinstance(error, MachineFault):
-            text = error.explained([node.last_state_machine for node in self._simulation.nodes])
-            self._simulation.fail(f"{type(error).__name__}: {text}", error.__cause__)
+            self._simulation.fail(f"MachineFault: {error}", error.__cause__)
         if isinstance(error, (Exception, BrokenInvariant)) and not isinstance(error, SimulationFailure):
             self._simulation.fail(f"{type(error).__name__}: {error}", error)

@@ -4,7 +4,7 @@
 |---|---|---|
 | `locks` | `callers` | `service`, `guarded_data`, `leased_writes`, `late_writes`, `job_callers`, `queue_model` |
 | `changes` | `administrators` | `change_history` |
-| `clients` | `client_runs` | `client_readiness`, `restores` |
+| `clients` | `client_runs` | `client_checks`, `client_readiness`, `restores` |
 | `overload` | `overload` | `service` |
 | `majority` | `sound_majority` | `lasting_faults`, `service` |
 | `transfers` | `transfer` | |
@@ -12,5 +12,6 @@
 | any other, for another 20th seed | `busy_service` | `busy_loop` |
 | any other, for every 5th seed | `short_faults` | `service` |
 
-Services and administrators run their tasks on `loop`, an event loop in virtual time.
+Services and administrators run their tasks on `loop`, an event loop in virtual time. `aimed_faults` has the
+faults that services cause themselves.
 """

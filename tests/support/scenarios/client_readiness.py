@@ -10,7 +10,9 @@ from raftfast.core.replication.feed_messages import OFFER, POLL, FeedOffer
 from raftfast.messages import Message, Module
 from raftfast.runtime.ready import is_ready
 from raftfast.testing.checks.oracles import BrokenInvariant
-from raftfast.testing.checks.readiness import MARGIN, ReadinessCheck
+from raftfast.testing.checks.readiness import MARGIN
+
+from .client_checks import MemberReadiness
 
 __all__ = ["ClientReadinessCheck"]
 
@@ -34,7 +36,7 @@ class ClientReadinessCheck:
     The client and its member each measure a part of that time, so the rate of either clock may count.
     """
 
-    def __init__(self, number: int, client: FeedClient, clock_rate: float, members: ReadinessCheck) -> None:
+    def __init__(self, number: int, client: FeedClient, clock_rate: float, members: MemberReadiness) -> None:
         self._number = number
         self._client = client
         self._members = members

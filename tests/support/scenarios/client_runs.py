@@ -5,15 +5,20 @@ from __future__ import annotations
 from typing import Any, cast
 
 from raftfast.core.member import FeedClient, Origin, PeerNames
+from raftfast.core.metadata.sessions import Sessions
 from raftfast.errors import ClusterRestored
 from raftfast.messages import Message
+from raftfast.records import AppFile
 from raftfast.runtime.client_driver import ClientDriver
+from raftfast.runtime.opening import restore_state
 from raftfast.runtime.ready import is_ready
-from raftfast.testing.checks.invariants import BrokenInvariant
+from raftfast.testing.checks.invariants import BrokenInvariant, MachineWatch
 from raftfast.testing.simulation import Simulation
+from raftfast.testing.user_state.watched_machine import WatchedMachine
 from raftfast.testing.world.network import End
 from raftfast.testing.world.process import SimulatedNode
 
+from .client_checks import ClientChecks
 from .client_readiness import ClientReadinessCheck
 from .restores import Restores
 
@@ -26,9 +31,36 @@ _BYTES_PER_TIMEOUT = (3_000, 30_000)
 
 
 class _Process(SimulatedNode):
-    """A process that may end because of a restore. Its supervisor starts a member again."""
+    """A process that a client may become, and that may end because of a restore. Its supervisor starts it again."""
 
     simulation: ClientSimulation
+
+    def _load_state(
+        self, origin: Origin, app: AppFile | None, machine: WatchedMachine | None
+    ) -> tuple[WatchedMachine | None, Sessions | None]:
+        successor = self._successor = self.simulation.successor_of(self, origin)
+        if successor is None:
+            return super()._load_state(origin, app, machine)
+        self._keeps_state = successor.member.is_ahead_of(origin)
+        self._offset += successor.clock() - self.clock()  # it is one process, whose open calls have deadlines
+        machine = successor.machine
+        machine._watch = MachineWatch(self._checks, self)
+        if self._keeps_state:
+            return machine, None
+        sessions, replacement = restore_state(self.disk, app, machine, self.config)
+        replacement.complete()
+        return machine, sessions
+
+    def _begin(self) -> None:
+        if (successor := self._successor) is not None:
+            client = successor.member
+            self.note("takeover", f"by client {successor.number} at {client.raft.last_applied}")
+            for operation in self.simulation.workload.open:
+                if operation.node is successor:
+                    operation.node = self
+            self.member.take_over(client, self.clock(), keeps_state=self._keeps_state)
+            successor.crash()
+        super()._begin()
 
     def node_fails(self, error: BaseException) -> None:
         if isinstance(error, ClusterRestored):
@@ -54,7 +86,7 @@ class SimulatedClient(_Process):
 
     def start(self) -> None:
         simulation = self.simulation
-        machine = self._observer.new_machine(self)
+        machine = self._checks.new_machine(self)
         if machine is None:
             raise ValueError("a client needs a state machine")
         self.life += 1
@@ -120,6 +152,8 @@ class ClientSimulation(Simulation):
     In half of the runs, operators restore the cluster.
     """
 
+    _checks_class = ClientChecks
+
     def __init__(self, seed: int, nodes: int = 3, *, clients: int = 4, **options: Any) -> None:
         """`options` are those of `Simulation`."""
         self.clients: list[SimulatedClient] = []
@@ -182,6 +216,7 @@ class ClientSimulation(Simulation):
             node.trim()
 
     def successor_of(self, node: SimulatedNode, origin: Origin) -> SimulatedNode | None:
+        """Returns the client that takes over the data directory of a starting node, or None if a new process does."""
         for process in self.clients:
             client = process.member
             is_idle = process.paused_until <= self.timeline.now and not process.driver.jobs.states_running

@@ -18,6 +18,7 @@ from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock
 from raftfast.typed.containers.tables.tables import Tables
 
+from .aimed_faults import deafen
 from .service import Service
 
 __all__ = ["GuardedData"]
@@ -69,7 +70,7 @@ class GuardedData:
         await asyncio.sleep(rng.expovariate(4.0))
         lease.check()
         if rng.random() < outage_chance:
-            self._simulation.storm.deafen(service.node)
+            deafen(service.node)
         async with asyncio.timeout(rng.choice((0.0, 0.01, None, None, None))):
             await data.set(name, lease.token)
 

@@ -18,6 +18,7 @@ from raftfast.testing.simulation import Simulation
 from raftfast.typed.containers.queues.queues import Job, SharedQueue
 from raftfast.typed.containers.transactions import TransactionBlock
 
+from .aimed_faults import deafen
 from .queue_model import Model
 from .service import Service
 
@@ -130,7 +131,7 @@ class JobCallers:
 
     def _stop_in_an_outage(self, service: Service) -> None:
         if service.is_alive and not self.is_calm:
-            self._simulation.storm.deafen(service.node)
+            deafen(service.node)
             service.node.later(0.05, service.node.stop_gracefully, 0.2)
 
     async def _work(self, service: Service, name: str) -> None:

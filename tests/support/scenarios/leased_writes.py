@@ -23,6 +23,7 @@ from raftfast.typed.containers.queues.queues import Job, SharedQueue
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.version import since
 
+from .aimed_faults import delay_proposals
 from .service import Service
 
 __all__ = ["LEASED_QUEUE", "LeasedWrites"]
@@ -107,7 +108,7 @@ class LeasedWrites:
                 t[""] = number
                 await asyncio.sleep(self._rng.uniform(0, 0.4) * held._ttl)  # some commands meet the first renewal
                 if is_delayed:
-                    self._simulation.storm.delay_proposals(service.node, held._ttl + self._rng.uniform(0.3, 0.6))
+                    delay_proposals(service.node, held._ttl + self._rng.uniform(0.3, 0.6))
 
     async def write_in_block(self, service: Service, held: Lease | Job[int], fault: str) -> None:
         """Sets a key in the block, from a task that the loss of the lease does not cancel, as if it were a thread."""
@@ -118,7 +119,7 @@ class LeasedWrites:
                 if fault == "suspended" and self._simulation.storm.is_active:
                     service.node.pause(seconds)
                 elif fault == "delayed":
-                    self._simulation.storm.delay_proposals(service.node, seconds)
+                    delay_proposals(service.node, seconds)
                 await asyncio.sleep(self._rng.choice((0.0, 0.1, 0.5)) * held._ttl)
                 await SharedDict(service.access, _TABLE, int).set("", number)
 

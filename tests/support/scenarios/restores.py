@@ -19,9 +19,11 @@ from raftfast.core.metadata.state import ClusterState
 from raftfast.node.restore import renumbered, restored_state
 from raftfast.records import Address
 from raftfast.runtime.storage import BackupHead
-from raftfast.testing.checks.invariants import BrokenInvariant, ClusterTruth, FormerCopy
+from raftfast.testing.checks.invariants import BrokenInvariant, ClusterTruth
 from raftfast.testing.checks.oracles import ShardOracle
 from raftfast.testing.world.simulated_disk import SimulatedDisk
+
+from .client_checks import FormerCopy
 
 if TYPE_CHECKING:
     from raftfast.testing.world.process import SimulatedNode
@@ -207,7 +209,7 @@ class Restores:
         for node in simulation.nodes:
             node.crash()
             node.life += 1  # cancels a restart that is due
-        simulation.workload.start_over()
+        self._forget_calls()
         truth = checks.truths.pop(simulation.cluster_id or "")
         self._highest = max([self._highest, *truth.command_indexes[-1:]])
         checks.readiness.forget_rounds()
@@ -215,6 +217,17 @@ class Restores:
             if client.is_up:
                 checks.former_truths.setdefault(client.number, truth)
                 self._former_links[client.number] = set(client.ends)
+
+    def _forget_calls(self) -> None:
+        """Forgets all operations and sessions. Their answers are ignored."""
+        workload = self._simulation.workload
+        workload.check_end()
+        for operation in workload.open:
+            operation.state = "unknown"
+            operation.answered = lambda result, error: None
+        workload.open.clear()
+        workload._sessions.clear()
+        workload._never.clear()
 
     def check_numbers(self) -> None:
         """Checks that a cluster that was restored from a backup has given no command a number that was used before."""
@@ -261,7 +274,7 @@ class Restores:
         simulation = self._simulation
         process.note("stop", error)
         copy = self._former_copy(process) or simulation.checks.inherited.get((process.number, process.life))
-        if copy and (copy.cluster_id != simulation.cluster_id or not simulation.workload.truth.contains(copy)):
+        if copy and (copy.cluster_id != simulation.cluster_id or not copy.is_part_of(simulation.workload.truth)):
             self.ended += 1
         # Without names, a node that was wiped is a cluster of its own for a while.
         elif simulation.names.listed or not process.is_client or "another cluster" not in str(error):

@@ -28,7 +28,7 @@ from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
 
 from .client_runs import ClientSimulation
-from .lasting_faults import LastingFaults, is_frozen
+from .lasting_faults import LastingFaults, LastingStorm, is_frozen
 from .service import Service
 
 __all__ = ["SoundMajority"]
@@ -104,6 +104,7 @@ class SoundMajority:
             keep=keep,
             again=f"SoundMajority({seed}, {nodes}).run() runs it again",
         )
+        self.simulation.storm = LastingStorm(self.simulation)
         self.sound: list[SimulatedNode] = []
         self.clients = self.simulation.clients
         self._rng = self.simulation.rng
@@ -163,7 +164,6 @@ class SoundMajority:
         """Ends the random faults. Heals the other members, the clients, and the network between them."""
         simulation = self.simulation
         simulation.storm.end()
-        simulation.storm.is_lasting = True
         self.sound = [node for node in simulation.nodes if node not in faulty]
         simulation.trace.note(simulation.timeline.now, 0, "healed", [node.number for node in self.sound])
         pairs = set(permutations([process.number for process in (*self.sound, *self.clients)], 2))

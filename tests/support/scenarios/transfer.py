@@ -6,15 +6,21 @@ other fault happens, and the leader goes on writing. The leader's node timeout T
 
 from __future__ import annotations
 
+from collections import Counter
+from functools import partial
 from math import inf
 from random import Random
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from raftfast.config import Config
 from raftfast.core.member import Member
+from raftfast.messages import Message, SnapshotPiece
+from raftfast.testing.checks.invariants import Checks
 from raftfast.testing.simulation import Simulation
+from raftfast.testing.world.network import End
 from raftfast.testing.world.process import SimulatedNode
 from raftfast.testing.world.settings import Faults
+from raftfast.testing.world.simulated_disk import DiskFault, SimulatedDisk
 
 __all__ = ["Settings", "Situation", "Transfer"]
 
@@ -83,6 +89,30 @@ def _draw_situation(rng: Random) -> Situation:
     )
 
 
+def _grow_within_quota(disk: SimulatedDisk, size: int, nbytes: int) -> None:
+    """Takes the place of a disk's `grow_app`. A quota does not show in the free space."""
+    disk.before_app_write(size, nbytes)
+    if size + nbytes > _QUOTA_BYTES:
+        raise DiskFault(f"{disk.path}: the quota is used up")
+    disk.require_space(nbytes)
+
+
+class _CountingChecks(Checks):
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.piece_bytes = Counter[int]()
+        """The bytes of snapshot pieces that were sent to each member, by its number."""
+
+    def message_sent(self, node: SimulatedNode, end: End, message: Message) -> None:
+        if isinstance(message, SnapshotPiece):
+            self.piece_bytes[end.other.site.number] += len(message.data)
+        super().message_sent(node, end, message)
+
+
+class _Cluster(Simulation):
+    _checks_class = _CountingChecks
+
+
 class Transfer:
     """A run with one seed, in which one member needs a snapshot."""
 
@@ -95,7 +125,7 @@ class Transfer:
             raise ValueError("a transfer needs at least 3 nodes, so that the others can write meanwhile")
         rng = Random(seed)
         self.situation = situation or _draw_situation(rng)
-        self.simulation = Simulation(
+        self.simulation = _Cluster(
             seed,
             nodes,
             config=self.situation.sender.config(),
@@ -116,14 +146,15 @@ class Transfer:
         node = simulation.rng.choice([node for node in simulation.nodes if node is not leader])
         self._leave_behind(node, leader)
         node.config = situation.receiver.config()
-        node.disk.max_app_bytes = _QUOTA_BYTES if situation.quota_seconds else None
+        if situation.quota_seconds:
+            node.disk.grow_app = partial(_grow_within_quota, node.disk)
         node.start()
         if situation.rate < inf:
             simulation.throttle(node, situation.rate)
         self._wait_for_bytes(node, 1)
         if situation.quota_seconds:
             simulation.run_for(situation.quota_seconds)
-            node.disk.max_app_bytes = None
+            del node.disk.grow_app
             self._wait_for_bytes(node, _QUOTA_BYTES + 1, _MAX_PAUSE_TIMEOUTS * max(node.config.node_timeout, 1.0))
         for share, seconds in situation.outages:
             self._wait_for_bytes(node, int(share * _STATE_BYTES))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from raftfast.core.consensus.voters import is_majority
 from raftfast.core.member import Member
@@ -10,7 +10,8 @@ from raftfast.core.metadata.snapshot_format import node_lines
 from raftfast.runtime.ready import is_ready
 from raftfast.testing.world.process import SimulatedNode
 
-from .controls import Controls
+if TYPE_CHECKING:
+    from raftfast.testing.simulation import Simulation
 
 __all__ = ["return_over_slow_link", "wait_for"]
 
@@ -34,7 +35,7 @@ class _Work(NamedTuple):
     round_trips: float
 
 
-def return_over_slow_link(simulation: Controls) -> None:
+def return_over_slow_link(simulation: Simulation) -> None:
     """Stops a follower of a healthy cluster during writes, and checks that it then catches up over a slow link."""
     rng = simulation.rng
     config = simulation.config
@@ -64,7 +65,7 @@ def return_over_slow_link(simulation: Controls) -> None:
     simulation.heal()
 
 
-def wait_for(simulation: Controls, node: SimulatedNode) -> None:
+def wait_for(simulation: Simulation, node: SimulatedNode) -> None:
     """Does what `Simulation.catch_up` says."""
     leader = simulation.leader()
     if leader is None or leader.member is None or node.member is None:
@@ -105,7 +106,7 @@ def wait_for(simulation: Controls, node: SimulatedNode) -> None:
     )
 
 
-def _work(simulation: Controls, leader: Member, last_index: int) -> _Work:
+def _work(simulation: Simulation, leader: Member, last_index: int) -> _Work:
     """Returns what a member lacks whose log ends at `last_index`."""
     config = simulation.config
     log = leader.raft.log

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Set
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from raftfast.core.consensus import Standing
 from raftfast.core.consensus.voters import VoterHistory, is_majority
 from raftfast.hot import nodesconf
-from raftfast.testing.checks.controls import Controls
 from raftfast.testing.world.process import SimulatedNode
+
+if TYPE_CHECKING:
+    from raftfast.testing.simulation import Simulation
 
 __all__ = ["disturb_founding"]
 
@@ -32,7 +35,7 @@ class _SeenClusters:
     holders: dict[str, set[str]] = field(default_factory=dict)
 
 
-def disturb_founding(simulation: Controls) -> None:
+def disturb_founding(simulation: Simulation) -> None:
     """Injects a few faults while the nodes form their cluster, then restores all nodes.
 
     In some runs a name has two processes for a while. Then an operator ends one of them, chosen at random unless the
@@ -63,7 +66,7 @@ def disturb_founding(simulation: Controls) -> None:
             node.start()
 
 
-def _wipe_stuck_founder(simulation: Controls, node: SimulatedNode) -> None:
+def _wipe_stuck_founder(simulation: Simulation, node: SimulatedNode) -> None:
     """Wipes `node` if it waits for a founding that the other nodes have abandoned.
 
     This can happen to the remaining one of two processes with the same name: the others gave up the founding because
@@ -79,7 +82,7 @@ def _wipe_stuck_founder(simulation: Controls, node: SimulatedNode) -> None:
             node.start()
 
 
-def _inject_fault(simulation: Controls, node: SimulatedNode, kind: str, seen: _SeenClusters) -> None:
+def _inject_fault(simulation: Simulation, node: SimulatedNode, kind: str, seen: _SeenClusters) -> None:
     rng = simulation.rng
     timeout = simulation.config.node_timeout
     if kind == "lose" and _may_lose(simulation, node, seen):
@@ -101,7 +104,7 @@ def _inject_fault(simulation: Controls, node: SimulatedNode, kind: str, seen: _S
         simulation.timeline.at(simulation.timeline.now + timeout * 3 * rng.random(), simulation.network.unblock, pairs)
 
 
-def _may_lose(simulation: Controls, node: SimulatedNode, seen: _SeenClusters) -> bool:
+def _may_lose(simulation: Simulation, node: SimulatedNode, seen: _SeenClusters) -> bool:
     """Returns whether the node's folder may be lost: no cluster has begun, or a majority of its voters keep theirs."""
     begun = _clusters(simulation, seen)
     if begun and len(simulation.nodes) > simulation.size:
@@ -109,14 +112,14 @@ def _may_lose(simulation: Controls, node: SimulatedNode, seen: _SeenClusters) ->
     return _leaves_majority(simulation, node, begun)
 
 
-def _leaves_majority(simulation: Controls, node: SimulatedNode, begun: set[str]) -> bool:
+def _leaves_majority(simulation: Simulation, node: SimulatedNode, begun: set[str]) -> bool:
     """Returns whether each cluster in `begun` keeps a majority if `node` loses its folder."""
     disks = {other.node_id: _cluster_on(other) for other in simulation.nodes}
     left = {node_id for node_id, (cluster, _, _) in disks.items() if cluster in begun} - {node.node_id}
     return all(is_majority(voters, left) for cluster, _, voters in disks.values() if cluster in begun)
 
 
-def _clusters(simulation: Controls, seen: _SeenClusters) -> set[str]:
+def _clusters(simulation: Simulation, seen: _SeenClusters) -> set[str]:
     """Returns the clusters that may have begun by now, except those of which nothing is left."""
     disks = {other.node_id: _cluster_on(other) for other in simulation.nodes}
     begun = seen.begun

@@ -6,13 +6,15 @@ They send requests to any member, as people and tools do, and know only what mem
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from raftfast.core.member import Member, Phase
 from raftfast.core.metadata.entries import Entry, Failover, NodeForget, SlotChange
 from raftfast.core.metadata.state import ClusterState
-from raftfast.testing.checks.controls import Controls
 from raftfast.testing.world.process import SimulatedNode
+
+if TYPE_CHECKING:
+    from raftfast.testing.simulation import Simulation
 
 __all__ = ["Operators"]
 
@@ -22,9 +24,8 @@ _VOTER_CHANGES = (b" ADD_VOTER ", b" DEL_VOTER ")
 class Operators:
     """The operators of a cluster."""
 
-    def __init__(self, simulation: Controls, faults_go_on: Callable[[], bool]) -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
-        self._faults_go_on = faults_go_on
         self._is_repairing = False
         self._losing: dict[str, float] = {}
         """Ids of nodes that were told to start over, with the time. A paused node or a leader does so later."""
@@ -105,7 +106,7 @@ class Operators:
         self.forget_lost()
         simulation.bring_in()
         alone = any(node.member is not None and node.member.phase is Phase.ALONE for node in simulation.nodes)
-        self._is_repairing = self._faults_go_on() and (alone or bool(self.lost))
+        self._is_repairing = simulation.storm.is_active and (alone or bool(self.lost))
         if self._is_repairing:
             self._schedule_repair()
 

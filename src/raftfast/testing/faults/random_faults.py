@@ -6,15 +6,16 @@ Each fault is a method. `Simulation` has the faults that tests call by name.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from raftfast.core.consensus import Standing
 from raftfast.core.metadata.entries import AddVoter, DelVoter, NodeForget
-from raftfast.testing.checks.controls import Controls
 from raftfast.testing.world.process import SimulatedNode
 
 from . import disk_sizes
-from .operators import Operators
+
+if TYPE_CHECKING:
+    from raftfast.testing.simulation import Simulation
 
 __all__ = ["Storm"]
 
@@ -30,17 +31,13 @@ _BYTES_PER_TIMEOUT = (2000, 5000, 20_000, 100_000)
 class Storm:
     """Injects faults until `end`."""
 
-    def __init__(self, simulation: Controls, operators: Operators) -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
-        self._operators = operators
         self.is_active = False
-        self.is_lasting = False
-        """Whether the faults of links, ports, disk space and speed go on when their time is over."""
         faults = simulation.faults
         self._kinds = [(kind, getattr(faults, kind)) for kind in faults.kinds() if getattr(faults, kind) > 0]
 
     def begin(self) -> None:
-        """Starts to inject faults."""
         self.is_active = bool(self._kinds)
         if self.simulation.faults.full_disk:
             disk_sizes.give_sizes(self.simulation)
@@ -50,24 +47,6 @@ class Storm:
         """Stops injecting faults. Faults that have begun go on until they end or are healed."""
         self.is_active = False
         disk_sizes.remove_sizes(self.simulation)
-
-    def deafen(self, node: SimulatedNode) -> None:
-        """Keeps all answers from a node for a while, so that its commands take effect without its knowledge.
-
-        Services call it at the moments that a random fault rarely meets. It does nothing after `end`.
-        """
-        if self.is_active:
-            simulation = self.simulation
-            pairs = {(other.number, node.number) for other in simulation.nodes if other is not node}
-            simulation.trace.note(simulation.timeline.now, node.number, "deafened", "")
-            simulation.network.block(pairs)
-            self._end_in(self._time(2.0, 6.0), simulation.network.unblock, pairs)
-
-    def delay_proposals(self, node: SimulatedNode, seconds: float) -> None:
-        """Holds back the proposals of a node, so that they can arrive after its leases have ended. See `deafen`."""
-        if self.is_active:
-            node.note("delayed", f"its proposals for {seconds:.2f} s")
-            self.simulation.network.delay_proposals(node, seconds)
 
     def _wait(self) -> None:
         if self.is_active:
@@ -88,14 +67,8 @@ class Storm:
             getattr(self, f"_{kind}")(rng.choice(up))
 
     def _end_in(self, seconds: float, end: Callable[..., object], *args: Any) -> None:
-        """Ends a fault after some seconds, unless faults last by then."""
-
-        def end_unless_lasting() -> None:
-            if not self.is_lasting:
-                end(*args)
-
         timeline = self.simulation.timeline
-        timeline.at(timeline.now + seconds, end_unless_lasting)
+        timeline.at(timeline.now + seconds, end, *args)
 
     def _time(self, least: float, most: float) -> float:
         return self.simulation.config.node_timeout * self.simulation.rng.uniform(least, most)
@@ -260,12 +233,12 @@ class Storm:
         node.transfer(rng.choice(voters) if voters and rng.random() < 0.5 else None)
 
     def _reset(self, node: SimulatedNode) -> None:
-        if self._operators.may_lose(node):
-            self._operators.lose(node, wiped=False, down=0.0)
+        if self.simulation.operators.may_lose(node):
+            self.simulation.operators.lose(node, wiped=False, down=0.0)
 
     def _wipe(self, node: SimulatedNode) -> None:
-        if self._operators.may_lose(node):
-            self._operators.lose(node, wiped=True, down=self._time(0.05, 3.0))
+        if self.simulation.operators.may_lose(node):
+            self.simulation.operators.lose(node, wiped=True, down=self._time(0.05, 3.0))
 
     def _voter_change(self, node: SimulatedNode) -> None:
         member = node.member
@@ -273,7 +246,7 @@ class Storm:
             return
         target = self.simulation.rng.choice(sorted(member.state.nodes))
         voter = member.is_voter(target) or self.simulation.rng.random() < 0.2
-        if voter and not self._operators.may_remove(member, target):
+        if voter and not self.simulation.operators.may_remove(member, target):
             return
         self.simulation.workload.change(node, DelVoter(target) if voter else AddVoter(target))
 
@@ -286,7 +259,7 @@ class Storm:
         target = simulation.rng.choice(sorted(member.state.nodes))
         if target == node.node_id or len(simulation.members()) < 3:
             return
-        if not self._operators.may_remove(member, target):
+        if not self.simulation.operators.may_remove(member, target):
             return
         epoch = member.state.shard_epoch(member.state.nodes[target].shard_id)
         for other in simulation.members():

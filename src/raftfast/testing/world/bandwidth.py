@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING
 
 from raftfast.hot import wire
 from raftfast.messages import Message
 
 from .timeline import Timeline
+
+if TYPE_CHECKING:
+    from .network import End
 
 __all__ = ["SendBuffer", "SlowPath"]
 
@@ -29,7 +32,6 @@ class SendBuffer:
         self._offset = 0
 
     def add(self, messages: Iterable[Message]) -> None:
-        """Appends the frames of these messages."""
         for message in messages:
             frame = wire.encode(message)
             self._frames.append((message, frame))
@@ -48,34 +50,26 @@ class SendBuffer:
         return messages, memoryview(frames[0][1] if frames else b"")[: self._offset]
 
     def clear(self) -> None:
-        """Drops all frames."""
         self.size = 0
         self._frames.clear()
         self._offset = 0
 
 
-class _Sender(Protocol):
-    unsent: SendBuffer
-
-
-_End = TypeVar("_End", bound=_Sender)
-
-
-class SlowPath(Generic[_End]):
+class SlowPath:
     """One direction between two nodes. It carries `rate` bytes a second, and the links on it take turns.
 
     A link is cut if more than `max_buffer` of its bytes wait.
     """
 
-    def __init__(self, timeline: Timeline, transmit: Callable[[_End, int], bool]) -> None:
+    def __init__(self, timeline: Timeline, transmit: Callable[[End, int], bool]) -> None:
         """`transmit` sends that many bytes of an end. It returns whether the end has more to send now."""
         self.rate = inf
         self.max_buffer = inf
         self._timeline = timeline
         self._transmit = transmit
-        self._senders: deque[_End] = deque()
+        self._senders: deque[End] = deque()
 
-    def serve(self, end: _End) -> None:
+    def serve(self, end: End) -> None:
         """Sends the buffer of `end`, including what is added before it is empty."""
         self._senders.append(end)
         if len(self._senders) == 1:

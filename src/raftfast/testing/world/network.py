@@ -50,28 +50,6 @@ class End:
     `unsent` holds the bytes that wait for a slow path.
     """
 
-    __slots__ = (
-        "backlog",
-        "before_close",
-        "close_reason",
-        "closed",
-        "has_lost",
-        "id",
-        "is_of_client",
-        "is_sending",
-        "key",
-        "last_arrival",
-        "local_ip",
-        "origin",
-        "other",
-        "part_size",
-        "peer_ip",
-        "site",
-        "swallows",
-        "unsent",
-        "was_slow",
-    )
-
     def __init__(self, number: int, site: SimulatedNode, key: str | None, peer: SimulatedNode) -> None:
         self.id = number
         self.origin = f"from n{peer.number}"
@@ -110,7 +88,6 @@ class End:
         return self.site.number, self.other.site.number
 
     def send(self, message: Message) -> None:
-        """Sends one message."""
         self.site.send(self, [message])
 
     def send_many(self, messages: list[Message]) -> None:
@@ -140,9 +117,7 @@ class Network:
         self._rng = rng
         self._faults = faults
         self._count = 0
-        self._delayed: dict[int, list[tuple[End, Propose]]] = {}
-        """The proposals that are held back, by the number of their sender."""
-        self._slow_paths: dict[tuple[int, int], SlowPath[End]] = {}
+        self._slow_paths: dict[tuple[int, int], SlowPath] = {}
 
     def delay(self) -> float:
         """Returns a random delay: mostly short, now and then long."""
@@ -219,14 +194,8 @@ class Network:
     # ------------------------------------------------------------------ messages
 
     def send(self, end: End, messages: list[Message]) -> None:
-        """Sends the messages of one write."""
         if end.swallows:
             return
-        if self._delayed and end.site.number in self._delayed:
-            self._delayed[end.site.number] += [(end, each) for each in messages if isinstance(each, Propose)]
-            messages = [each for each in messages if not isinstance(each, Propose)]
-            if not messages:
-                return
         if end.backlog or (self.blocked and end.pair in self.blocked):
             end.backlog.append(messages)
             return
@@ -238,17 +207,6 @@ class Network:
             self._buffer(end, messages)
         else:
             self._travel(end, messages, _NO_BYTES)
-
-    def delay_proposals(self, member: SimulatedNode, seconds: float) -> None:
-        """Holds back each PROPOSE of a member for a while. Its other messages pass, so its links stay open."""
-        if member.number not in self._delayed:
-            self._delayed[member.number] = []
-            self._timeline.at(self._timeline.now + seconds, self._send_delayed, member.number)
-
-    def _send_delayed(self, number: int) -> None:
-        for end, proposal in self._delayed.pop(number):
-            if not end.closed:
-                self.send(end, [proposal])
 
     def _travel(self, end: End, messages: list[Message], part: memoryview) -> None:
         arrival = self._timeline.now + self.delay()

@@ -21,16 +21,16 @@ class Timeline:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self._due: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
-        self._soon: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self._due: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
+        self._soon: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._count = 0
 
-    def at(self, when: float, call: Callable[..., None], *args: Any) -> None:
+    def at(self, when: float, call: Callable[..., object], *args: Any) -> None:
         """Schedules a call for the time `when`, or for now if that has passed."""
         self._count += 1
         heappush(self._due, (when if when > self.now else self.now, self._count, call, args))
 
-    def soon(self, call: Callable[..., None], *args: Any) -> None:
+    def soon(self, call: Callable[..., object], *args: Any) -> None:
         """Schedules a call for now, after all others that are due now."""
         self._soon.append((call, args))
 

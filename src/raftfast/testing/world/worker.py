@@ -33,7 +33,6 @@ class SimulatedWorker:
         """No job ends before this virtual time."""
 
     def put(self, work: Callable[[], Any], done: Done) -> None:
-        """Adds a job to the queue."""
         self._jobs.append((work, done))
         if len(self._jobs) == 1:
             self._begin()
