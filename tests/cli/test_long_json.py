@@ -14,8 +14,9 @@ from pydantic import Secret, SecretStr
 
 import raftfast
 from raftfast import blocking
-from raftfast.cli import long_json, run
+from raftfast.cli import dump, long_json, run
 from raftfast.cli.long_json import LongJson, parsed_lazily
+from raftfast.cli.stored import Stored
 
 TEXTS = ["", "a", 'quote " and , : ] }', "back\\", "Zürich\n\u202e", "long " * 20]
 
@@ -114,3 +115,20 @@ def test_dump_needs_less_than_twice_the_size_of_its_file(tmp_path: Path, monkeyp
         finally:
             tracemalloc.stop()
     assert peak < 2 * Path(backup).stat().st_size
+
+
+@pytest.mark.medium
+def test_dump_keeps_nothing_for_a_container_that_it_has_printed(monkeypatch) -> None:
+    monkeypatch.setattr(dump, "names_of", dump.names_of.__wrapped__)  # its cache has a limit
+    stored = Stored(0, None)
+    lines = (f'["{kind}:user {number}","1",1,"1",0.0]\n' for kind in ("queue", "set") for number in range(2000))
+    snapshot = "".join(lines).encode()
+    stored.tables.restore([snapshot])
+    tracemalloc.start()
+    try:
+        printed = sum(piece.count("user") for piece in dump._pieces(dump._contents(stored), "", 1, json.dumps))
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert printed == 4000
+    assert peak < 2 * len(snapshot)
