@@ -60,7 +60,7 @@ def command(
     password_file: Path | None,
     as_json: bool,
     picture: TextIO | None,
-) -> int:
+) -> None:
     """Measure the writes per second of a cluster, and their latency.
 
     Starts a temporary cluster on this machine. With HOST:PORT, the client port of a `raftfast serve --kv` node,
@@ -86,7 +86,6 @@ def command(
     else:
         click.echo(f"{result['writes_per_second']:,} writes per second")
         click.echo(", ".join(f"{name.removesuffix('_ms')} {value:g} ms" for name, value in found.items()))
-    return 0
 
 
 @contextmanager

@@ -23,7 +23,7 @@ __all__ = ["command"]
 @click.argument("address", metavar="[HOST:PORT]", required=False)
 @click.option("--all", "is_for_all", is_flag=True, help="Compact all members one after another, the leader last.")
 @access_options
-def command(address: str | None, is_for_all: bool, access: Access) -> int:
+def command(address: str | None, is_for_all: bool, access: Access) -> None:
     """Compact the log of a running member now.
 
     The member stores a snapshot, and drops the applied log from its disk. It needs no quorum for that. HOST:PORT is its
@@ -37,7 +37,6 @@ def command(address: str | None, is_for_all: bool, access: Access) -> int:
     with open_bus(access) as bus:
         address = bus.choose(address)
         bus.run(_compact_all(bus, address) if is_for_all else _compact(bus, address))
-    return 0
 
 
 async def _compact_all(bus: Bus, address: str) -> None:

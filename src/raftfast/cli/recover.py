@@ -27,7 +27,7 @@ _FLAG = "--i-understand-that-acknowledged-writes-may-be-lost"
     "--dir", "directory", required=True, type=click.Path(path_type=Path), help="Data directory of the surviving node."
 )
 @click.option(_FLAG, "understood", is_flag=True, help="Make the change. Without this flag, only show it.")
-def command(directory: Path, understood: bool) -> int:
+def command(directory: Path, understood: bool) -> None:
     """Rebuild a cluster from one surviving member.
 
     Use this command only if the quorum is lost PERMANENTLY. If the lost members come back later, you have a split
@@ -55,7 +55,6 @@ def command(directory: Path, understood: bool) -> int:
         refuse_if_copied(str(directory), Disk())
     except StorageError:
         warn(f"{directory} is a copy: make sure that the original never starts, and remove {directory / LOCK_NAME}")
-    return 0
 
 
 def _print_plan(directory: Path, plan: Recovery, what: str) -> None:

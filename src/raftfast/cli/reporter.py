@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from types import TracebackType
 
 from rich.console import Console
 from rich.text import Text
@@ -15,7 +14,6 @@ class Reporter:
     """Prints the steps of a run. A context manager: it restores the terminal however the run ends."""
 
     def __init__(self, console: Console, steps: int) -> None:
-        """`steps` is how many steps the run has."""
         self._console = console
         self._steps = steps
         self._number = 0
@@ -27,9 +25,7 @@ class Reporter:
         self._status.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self._status.stop()
 
     def say(self, text: str) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator, Sequence
 from ssl import SSLContext
-from types import TracebackType
 
 from raftfast.valkey.resp import ReplyError, StatusReply, Value, encode_reply, read_reply
 
@@ -36,9 +35,7 @@ class RespClient:
     def __enter__(self) -> RespClient:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self.close()
 
     def close(self) -> None:

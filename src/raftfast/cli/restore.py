@@ -20,7 +20,7 @@ __all__ = ["command"]
 @click.command("restore")
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--dir", "directory", required=True, type=click.Path(path_type=Path), help="New or empty data directory.")
-def command(file: Path, directory: Path) -> int:
+def command(file: Path, directory: Path) -> None:
     """Create a new cluster from a backup.
 
     The cluster has one node, with a new node id and a new cluster id. It has all data of the backup and all slots that
@@ -39,4 +39,3 @@ def command(file: Path, directory: Path) -> int:
         click.echo(f"  slots      {done.slots}")
     click.echo("  next       stop all old members, start this node, then ALL others with empty folders")
     click.echo("  but        if the old cluster still runs, empty this folder: one lost member needs no backup")
-    return 0

@@ -17,7 +17,7 @@ __all__ = ["command", "make_secret"]
 
 @click.command("secret")
 @click.argument("file", type=click.Path(path_type=Path))
-def command(file: Path) -> int:
+def command(file: Path) -> None:
     """Create a cluster secret in a new file.
 
     FILE must not exist yet. Only its owner can read it. Give the same file to all members of the cluster: raftfast
@@ -34,7 +34,6 @@ def command(file: Path) -> int:
     """
     make_secret(file)
     click.echo(f"{printable(str(file))}: new secret; give it to all members of the cluster and keep it private")
-    return 0
 
 
 def make_secret(file: Path) -> None:
