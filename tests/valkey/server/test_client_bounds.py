@@ -19,6 +19,7 @@ from raftfast.messages import Publish
 from raftfast.runtime.net import accepting
 from raftfast.valkey.server import Limits, client_listener, connection
 from raftfast.valkey.store import encode_command
+from store_checks import check_store
 
 MIB = 1 << 20
 TOO_MUCH = b"-ERR all clients together hold too much of this node's memory, and this one holds the most\r\n"
@@ -295,7 +296,7 @@ async def test_commands_that_visit_all_keys_run_in_small_steps(request_, reply):
             await other.ask(b"PING\r\n", b"+PONG\r\n")
             assert (await asyncio.wait_for(raw.reader.readline(), 60)).startswith(reply.rstrip())
         assert len(pieces) > 1000
-        store.check()
+        check_store(store)
 
 
 async def test_scan_with_a_huge_count_returns_a_limited_number_of_keys():

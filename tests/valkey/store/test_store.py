@@ -26,6 +26,7 @@ from raftfast.valkey.store import (
     encode_command,
     pack,
 )
+from store_checks import check_store, keys_in, state_digest
 
 
 def store_of(now: int = 1, **values: bytes) -> KeyValueStore:
@@ -44,7 +45,7 @@ def test_commands_are_encoded_applied_and_decoded():
     with pytest.raises(ReplyError, match=r"^ERR value is not an integer or out of range$"):
         decode_result(store.apply(5, encode_command("INCR", "key")))
     assert issubclass(ReplyError, RaftError)
-    assert store.get(b"key") == b"new"
+    assert store.read([b"GET", b"key"]) == b"new"
     assert store.size == 3
     assert store  # an empty store is true too, so that `if state_machine:` is no trap
     assert KeyValueStore()
@@ -78,10 +79,10 @@ def test_arguments_of_other_types_are_refused(argument):
 )  # fmt: skip
 def test_invalid_command_gets_an_error_and_changes_nothing(command):
     store = store_of(a=b"1", n=b"2")
-    before = store.digest()
+    before = state_digest(store)
     with pytest.raises(ReplyError):
         decode_result(store.apply(9, command))
-    assert store.digest() == before
+    assert state_digest(store) == before
 
 
 @given(st.binary(max_size=60))
@@ -90,7 +91,7 @@ def test_random_bytes_get_a_valid_reply(command):
     result = store.apply(1, command)
     assert result.endswith(b"\r\n")
     assert b"\r\n" not in result[1:-2] or result.startswith(b"$")
-    store.check()
+    check_store(store)
 
 
 @pytest.mark.parametrize("result", [None, b"", b"+OK", b"$3\r\nab\r\n", b"?\r\n", b"$x\r\nab\r\n"])
@@ -180,18 +181,18 @@ class StoreAgainstADict(RuleBasedStateMachine):
         self.store = restored
         self.indexed.apply(1, encode_command("SET", "gone", "1"))
         self.indexed.restore([data])
-        self.indexed.check()
+        check_store(self.indexed)
 
     @invariant()
     def same(self):
-        assert sorted(self.store.keys()) == sorted(self.model)
-        assert all(self.store.get(key) == value for key, value in self.model.items())
-        assert self.store.digest() == self.indexed.digest()
+        assert sorted(keys_in(self.store)) == sorted(self.model)
+        assert all(self.store.read([b"GET", key]) == value for key, value in self.model.items())
+        assert state_digest(self.store) == state_digest(self.indexed)
         assert self.store.size == len(self.model)
         for slot in {key_slot(key) for key in self.model} | {0}:
             assert set(self.indexed.keys_in_slot(slot)) == {key for key in self.model if key_slot(key) == slot}
-        self.store.check()
-        self.indexed.check()
+        check_store(self.store)
+        check_store(self.indexed)
 
 
 StoreAgainstADict.TestCase.settings = settings(max_examples=30, stateful_step_count=20, deadline=None)
@@ -224,10 +225,10 @@ def test_members_that_apply_the_same_entries_have_the_same_state(entries, cut):
         assert third.apply(index, encode_command(*line, now=now)) == reply
         if index >= cut:
             assert second.apply(index, encode_command(*line, now=now)) == reply
-    assert first.digest() == third.digest()
-    assert len(entries) < cut or first.digest() == second.digest()
-    first.check()
-    third.check()
+    assert state_digest(first) == state_digest(third)
+    assert len(entries) < cut or state_digest(first) == state_digest(second)
+    check_store(first)
+    check_store(third)
 
 
 def at(store: KeyValueStore, now: int, *line: bytes | str | int) -> Value:
@@ -298,7 +299,7 @@ def test_expired_keys_are_found_in_parts_and_removed_by_touch():
 
 def test_snapshot_does_not_contain_changes_made_after_it_began():
     store = store_of(**{f"k{number}": b"v" * 1000 for number in range(1000)})
-    before, taken = store.digest(), store.snapshot()
+    before, taken = state_digest(store), store.snapshot()
     pieces = [next(taken)]
     store.apply(1, encode_command("SET", "k999", "new"))
     store.apply(2, encode_command("DEL", "k500"))
@@ -309,20 +310,20 @@ def test_snapshot_does_not_contain_changes_made_after_it_began():
     assert max(map(len, pieces)) < 300 << 10
     restored = KeyValueStore()
     restored.restore(pieces)
-    assert restored.digest() == before
+    assert state_digest(restored) == before
 
 
 def test_overlapping_snapshots_each_keep_their_own_state():
     store = store_of(**{f"k{number}": b"0" for number in range(100)})
     taken = []
     for number in range(3):
-        digest, snapshot = store.digest(), store.snapshot()
+        digest, snapshot = state_digest(store), store.snapshot()
         store.apply(1, encode_command("MSET", *(each for key in range(number, 100, 3) for each in (f"k{key}", 7))))
         taken.append((digest, snapshot))
     for digest, snapshot in reversed(taken):
         restored = KeyValueStore()
         restored.restore(snapshot)
-        assert restored.digest() == digest
+        assert state_digest(restored) == digest
     assert len({digest for digest, _ in taken}) == 3
 
 
@@ -332,9 +333,9 @@ def test_snapshot_is_restored_from_pieces_of_any_size(size):
     data = b"".join(store.snapshot())
     restored = KeyValueStore()
     restored.restore(data[start : start + size] for start in range(0, len(data), size))
-    assert restored.digest() == store.digest()
-    assert restored.get(b"b") == b"x" * 100_000
-    restored.check()
+    assert state_digest(restored) == state_digest(store)
+    assert restored.read([b"GET", b"b"]) == b"x" * 100_000
+    check_store(restored)
 
 
 @pytest.mark.medium
@@ -350,11 +351,11 @@ def test_equal_states_have_equal_snapshots_whatever_their_history():
     first = store_of(a=b"1", b=b"2", c=b"3")
     second = store_of(c=b"0", x=b"9", b=b"2", a=b"1")
     second.apply(1, encode_command("DEL", "x", now=1))
-    assert first.digest() != second.digest()
+    assert state_digest(first) != state_digest(second)
     second.apply(2, encode_command("SET", "c", "3", now=1))
     assert b"".join(first.snapshot()) == b"".join(second.snapshot())
-    assert first.digest() == second.digest()
-    assert re.fullmatch("[0-9a-f]{40}", first.digest())
+    assert state_digest(first) == state_digest(second)
+    assert re.fullmatch("[0-9a-f]{40}", state_digest(first))
 
 
 def test_damaged_snapshot_is_refused_and_the_old_state_stays():
@@ -374,7 +375,7 @@ def test_damaged_snapshot_is_refused_and_the_old_state_stays():
         store = store_of(old=b"state")
         with pytest.raises(SnapshotError):
             store.restore([data])
-        assert store.get(b"old") == b"state"
+        assert store.read([b"GET", b"old"]) == b"state"
         assert store.size == 1
     store = store_of(old=b"state")
     store.restore([good])
@@ -394,7 +395,7 @@ def test_interrupted_restore_keeps_the_old_state():
     store = store_of(old=b"state")
     with pytest.raises(OSError, match="disk"):
         store.restore(broken())
-    assert store.get(b"old") == b"state"
+    assert store.read([b"GET", b"old"]) == b"state"
 
 
 def test_size_of_a_value_is_limited(monkeypatch):
@@ -477,7 +478,7 @@ def test_globs_match_as_in_redis(pattern, yes, no):
     store = KeyValueStore()
     for key in (*yes, *no):
         store.apply(1, encode_command("SET", key, "1"))
-    assert sorted(store.keys(pattern)) == sorted(yes)
+    assert sorted(keys_in(store, pattern)) == sorted(yes)
 
 
 @pytest.mark.medium
@@ -487,12 +488,12 @@ def test_globs_without_brackets_match_as_in_fnmatch(pattern, keys):
     for key in keys:
         store.apply(1, encode_command("SET", key, "1"))
     expected = sorted(key.encode() for key in set(keys) if fnmatch.fnmatchcase(key, pattern))
-    assert sorted(store.keys(pattern.encode())) == expected
+    assert sorted(keys_in(store, pattern.encode())) == expected
 
 
 def test_glob_with_many_stars_does_not_try_all_combinations():
     store = store_of(**{"a" * 5000: b"1"})
-    assert store.keys(b"*a" * 30 + b"b") == []  # would not end if each star tried each position
+    assert keys_in(store, b"*a" * 30 + b"b") == []  # would not end if each star tried each position
 
 
 def scan_all(store: KeyValueStore, count: int, between=lambda: None) -> list[bytes]:
@@ -510,7 +511,7 @@ def test_scan_returns_each_key_once(count):
     store = store_of(**{f"k{number}": b"" for number in range(500)})
     for number in range(100):
         store.apply(1, encode_command("SET", f"{{tag}}{number}", ""))
-    assert sorted(scan_all(store, count)) == sorted(store.keys())
+    assert sorted(scan_all(store, count)) == sorted(keys_in(store))
     restored = KeyValueStore()
     restored.restore(store.snapshot())
     cursor, first = store.scan(0, b"*", 250)
@@ -518,7 +519,7 @@ def test_scan_returns_each_key_once(count):
     while cursor:
         cursor, keys = restored.scan(cursor, b"*", 250)  # a cursor is also valid on another member
         rest += keys
-    assert sorted(first + rest) == sorted(store.keys())
+    assert sorted(first + rest) == sorted(keys_in(store))
 
 
 def test_scan_returns_all_keys_that_stay():
@@ -536,7 +537,7 @@ def test_scan_returns_all_keys_that_stay():
     stayed = [key for key in found if key.startswith(b"stays")]
     assert sorted(stayed) == sorted(f"stays{number}".encode() for number in range(200))
     assert len(set(found)) == len(found)
-    store.check()
+    check_store(store)
 
 
 def test_scan_returns_keys_with_one_hash_tag_in_parts():
@@ -588,6 +589,6 @@ def test_loaded_scripts_are_part_of_the_state_from_level_2_on():
     other.restore(store.snapshot())
     assert other.scripts == store.scripts
     assert list(other.scripts.values()) == [b"return 1"]
-    assert other.digest() == store.digest()
+    assert state_digest(other) == state_digest(store)
     store.apply(8, encode_command("SCRIPTFLUSH"))
     assert b"".join(store.snapshot())[:5] == b"kv 2 "

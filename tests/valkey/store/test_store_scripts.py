@@ -9,6 +9,7 @@ from __future__ import annotations
 import pytest
 
 from raftfast.valkey.store import MAX_KEY_BYTES, SCRIPTS, KeyValueStore, ReplyError, decode_result, encode_command
+from store_checks import check_store, state_digest
 
 NOW = 1_700_000_000_000
 TALKS = {
@@ -90,7 +91,7 @@ def test_known_scripts_give_the_results_that_libraries_expect(talk):
         name, *rest = line.split()
         command = ("EVALSHA", digests[name], *rest) if name in digests else (name, *rest)
         assert shown(decode_result(store.apply(1, encode_command(*command, now=NOW)))) == expected, line
-        store.check()
+        check_store(store)
 
 
 def test_each_known_script_has_an_example():
@@ -121,10 +122,10 @@ def test_each_known_script_has_an_example():
 def test_refused_script_changes_nothing(line, fault):
     store = KeyValueStore()
     store.apply(1, encode_command("SET", "text", "x", now=NOW))
-    before = store.digest()
+    before = state_digest(store)
     with pytest.raises(ReplyError, match=fault):
         decode_result(store.apply(2, encode_command(*line.split(), now=NOW)))
-    assert store.digest() == before
+    assert state_digest(store) == before
 
 
 def test_scripts_create_no_key_beyond_the_maximum_length():

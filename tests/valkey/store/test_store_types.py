@@ -15,6 +15,7 @@ import pytest
 from raftfast.errors import SnapshotError
 from raftfast.valkey.store import COMMANDS, KeyValueStore, decode_result, encode_command, pack
 from raftfast.valkey.store.sets import Set
+from store_checks import check_store, state_digest
 
 
 def run(store: KeyValueStore, *lines: str, index: int = 1) -> list:
@@ -40,14 +41,14 @@ def test_later_changes_of_a_value_do_not_reach_its_snapshot_or_copy(kind):
     taken = []
     for change in changes:
         run(store, "COPY k copy REPLACE")
-        taken.append((store.digest(), store.snapshot()))
+        taken.append((state_digest(store), store.snapshot()))
         run(store, change, "DEL copy")
-        store.check()
+        check_store(store)
     for digest, snapshot in taken:
         restored = KeyValueStore()
         restored.restore(snapshot)
-        restored.check()
-        assert restored.digest() == digest
+        check_store(restored)
+        assert state_digest(restored) == digest
         assert run(restored, "TYPE k") == run(restored, "TYPE copy") == [kind.encode()]
     assert len({digest for digest, _ in taken}) == len(changes)
 
@@ -55,11 +56,11 @@ def test_later_changes_of_a_value_do_not_reach_its_snapshot_or_copy(kind):
 def test_changes_after_a_rename_do_not_reach_an_earlier_snapshot():
     store = KeyValueStore()
     run(store, "RPUSH k a")
-    digest, taken = store.digest(), store.snapshot()
+    digest, taken = state_digest(store), store.snapshot()
     run(store, "RENAME k other", "RPUSH other b")
     restored = KeyValueStore()
     restored.restore(taken)
-    assert restored.digest() == digest
+    assert state_digest(restored) == digest
 
 
 def test_value_in_a_snapshot_is_copied_only_at_its_first_change():
@@ -81,7 +82,7 @@ def test_set_keeps_its_order_on_a_member_that_got_a_snapshot():
     restored.restore(store.snapshot())
     for each in (store, restored):
         run(each, "SUNIONSTORE u k", "SDIFFSTORE d k none", "SINTERSTORE i k u", "SPOP u 2", index=9)
-    assert store.digest() == restored.digest()
+    assert state_digest(store) == state_digest(restored)
     assert run(store, "SMEMBERS k") == run(restored, "SMEMBERS k")
 
 
@@ -103,8 +104,8 @@ def test_random_commands_have_the_same_effect_on_a_member_that_got_a_snapshot(gr
         command = pack(line(), index * 100)
         assert store.apply(index, command) == other.apply(index, command), command
         if index % 100 == 0:
-            assert store.digest() == other.digest()
-            store.check()
+            assert state_digest(store) == state_digest(other)
+            check_store(store)
             other = KeyValueStore()
             other.restore(store.snapshot())
 
@@ -164,7 +165,7 @@ lines += ["SPOP u 5", "SPOP u", "SRANDMEMBER i 5", "SDIFF s t", "HSET h b 1 a 2"
 lines += ["ZADD z 1 b 1 a 0 c", "ZREM z a b", "SSCAN u 0", "HRANDFIELD h", "RANDOMKEY"]
 for index, line in enumerate(lines, 1):
     replies.update(store.apply(index, encode_command(*line.split(), now=1)))
-print(store.digest(), replies.hexdigest())
+print(hashlib.sha1(b"".join(store.snapshot())).hexdigest(), replies.hexdigest())
 """
 
 
@@ -237,8 +238,8 @@ def test_member_that_restarts_from_snapshots_gives_the_same_replies():
             restored = KeyValueStore()
             restored.restore(second.snapshot())
             second = restored
-            second.check()
-            assert first.digest() == second.digest()
+            check_store(second)
+            assert state_digest(first) == state_digest(second)
 
 
 @pytest.mark.parametrize("command", ["SUNION", "SINTER", "SDIFF"])
@@ -262,5 +263,5 @@ def test_zadd_and_zrem_of_many_members_equal_single_changes():
         run(singly, *("ZADD k " + pair for pair in pairs))
         removed = run(at_once, "ZREM k " + " ".join(gone))
         assert removed == [sum(run(singly, f"ZREM k {member}")[0] for member in gone)]
-        assert at_once.digest() == singly.digest()
-        at_once.check()
+        assert state_digest(at_once) == state_digest(singly)
+        check_store(at_once)

@@ -41,7 +41,6 @@ class Comparison:
         return self._compared if self._is_equal else set()
 
     async def run(self, get_reports: Callable[[], Mapping[str, Report]]) -> None:
-        """Compares until it is cancelled."""
         while True:
             await asyncio.sleep(_POLL_SECONDS)
             rivals = self._rivals(get_reports())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -180,21 +179,16 @@ class Governor:
         while True:
             await asyncio.sleep(_TICK_SECONDS)
             reports = self.reports
-            decision = self._next_decision(reports) if self.node.is_leader else None
+            decision = None
+            if self.node.is_leader:
+                members = self.node.cluster.nodes
+                equal = self._comparison.equal
+                decision = next_decision(self.group, reports, members, down_after=self.down_after, equal=equal)
             if pending.is_due(decision, self.group, reports, time.monotonic()) and decision is not None:
                 try:
                     await self._decide(decision)
                 except RaftError as error:
                     self._undecided.note(f"the group can't decide now: {type(error).__name__}")
-
-    def _next_decision(self, reports: Mapping[str, Report]) -> Decision | None:
-        return next_decision(
-            self.group,
-            reports,
-            self.node.cluster.nodes,
-            down_after=self.down_after,
-            equal=self._comparison.equal,
-        )
 
     async def _decide(self, decision: Decision) -> bool:
         """Proposes a decision. Returns False if another came first, and raises RaftError if the group can't decide."""

@@ -57,7 +57,7 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
             slave_repl_offset=0 if server is None else server.offset,
         )
 
-    @command("connection")
+    @command("connection", alias="sentinel|primary")
     def sentinel_master(client: Client, master: bytes) -> Value:
         """Returns information about the primary."""
         check(master)
@@ -72,22 +72,12 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
             quorum=members // 2 + 1,
         )
 
-    @command("connection")
-    def sentinel_primary(client: Client, master: bytes) -> Value:
-        """Returns information about the primary."""
-        return sentinel_master(client, master)
-
-    @command("connection")
+    @command("connection", alias="sentinel|primaries")
     def sentinel_masters(client: Client) -> Value:
         """Returns a list with information about the primary."""
         return [sentinel_master(client, name.encode())] if governor.announced else []
 
-    @command("connection")
-    def sentinel_primaries(client: Client) -> Value:
-        """Returns a list with information about the primary."""
-        return sentinel_masters(client)
-
-    @command("connection")
+    @command("connection", alias="sentinel|get-primary-addr-by-name")
     def sentinel_get_master_addr_by_name(client: Client, master: bytes) -> Value:
         """Returns the address of the primary, or null for another name, as Sentinels do."""
         if text(master) != name or not governor.announced:
@@ -95,21 +85,11 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
         host, _, port = group.announced.rpartition(":")
         return [host, port]
 
-    @command("connection")
-    def sentinel_get_primary_addr_by_name(client: Client, master: bytes) -> Value:
-        """Returns the address of the primary, or null for another name, as Sentinels do."""
-        return sentinel_get_master_addr_by_name(client, master)
-
-    @command("connection")
+    @command("connection", alias="sentinel|slaves")
     def sentinel_replicas(client: Client, master: bytes) -> Value:
         """Returns information about the replicas."""
         check(master)
         return [replica_state(address) for address in group.replicas]
-
-    @command("connection")
-    def sentinel_slaves(client: Client, master: bytes) -> Value:
-        """Returns information about the replicas."""
-        return sentinel_replicas(client, master)
 
     @command("connection")
     def sentinel_sentinels(client: Client, master: bytes) -> Value:

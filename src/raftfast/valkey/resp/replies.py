@@ -28,7 +28,6 @@ __all__ = [
     "StatusReply",
     "Text",
     "Value",
-    "bounded",
     "decode_result",
     "double",
     "encode_reply",
@@ -98,7 +97,6 @@ def text(raw: bytes) -> str:
 
 
 def encode_reply(value: Value, resp3: bool = False) -> bytes:
-    """Encodes a value as a reply."""
     if type(value) is bytes:
         return b"$%d\r\n%b\r\n" % (len(value), value)
     if isinstance(value, int):
@@ -174,11 +172,6 @@ def size_of(value: Value) -> int:
     return 16 + (len(value) if isinstance(value, str) else 0)
 
 
-def bounded(value: Value) -> Value:
-    """Returns the value, or an error if its reply would be too large."""
-    return value if size_of(value) <= MAX_REPLY_BYTES else TOO_LARGE
-
-
 def _fragments(value: Value, resp3: bool) -> Iterator[bytes]:
     """Encodes a value like `encode_reply`, in parts no longer than the longest string."""
     if type(value) is bytes:
@@ -200,7 +193,6 @@ def _fragments(value: Value, resp3: bool) -> Iterator[bytes]:
 def _header_and_items(
     value: list[Any] | tuple[Any, ...] | dict[Any, Any], resp3: bool
 ) -> tuple[bytes, Iterable[Value]]:
-    """Returns the header line of a collection, and its elements."""
     if type(value) is list:  # the most frequent case
         return b"*%d\r\n" % len(value), value
     if isinstance(value, dict) or (isinstance(value, Named) and resp3):

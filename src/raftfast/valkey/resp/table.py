@@ -109,7 +109,6 @@ class Row:
         return self.least if self.least == self.most else -self.least
 
     def keys_of(self, line: list[bytes]) -> list[bytes]:
-        """Returns the keys in a command line."""
         first, last, step = self.keys
         if step < 0:
             words = [word.upper() for word in line]

@@ -1,7 +1,4 @@
-"""The client port: serves a node, and optionally the built-in store, to Redis clients over RESP2 and RESP3.
-
-This file only exports the public names.
-"""
+"""The client port: serves a node, and optionally the built-in store, to Redis clients over RESP2 and RESP3."""
 
 from __future__ import annotations
 

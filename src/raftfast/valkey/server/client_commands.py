@@ -231,18 +231,12 @@ def _describe(client: Client, now: float) -> str:
     )
 
 
-@command("connection")
+@command("connection", alias="client|no-touch")
 def client_no_evict(client: Client, switch: bytes) -> Value:
     """Accepted without effect: (ON|OFF)."""
     if switch.upper() not in (b"ON", b"OFF"):
         raise ReplyError("ERR syntax error")
     return OK
-
-
-@command("connection")
-def client_no_touch(client: Client, switch: bytes) -> Value:
-    """Accepted without effect: (ON|OFF)."""
-    return client_no_evict(client, switch)
 
 
 @command("connection", in_transaction="refused")

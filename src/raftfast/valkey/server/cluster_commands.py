@@ -77,14 +77,8 @@ def cluster_saveconfig(client: Client) -> Value:
     return OK
 
 
-@command("admin")
+@command("admin", alias="cluster|set-config-epoch")
 def cluster_bumpepoch(client: Client, *anything: bytes) -> Value:
-    """Accepted without effect, because epochs belong to shards."""
-    return OK
-
-
-@command("admin")
-def cluster_set_config_epoch(client: Client, *anything: bytes) -> Value:
     """Accepted without effect, because epochs belong to shards."""
     return OK
 

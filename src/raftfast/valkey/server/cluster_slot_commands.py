@@ -13,7 +13,7 @@ from raftfast.valkey.resp import OK, ReplyError, Value, integer, text
 from .cluster_checks import check_state, checked_change
 from .command import Client, commands
 
-__all__ = ["COMMANDS", "failover_option", "parse_node_id", "parse_slot", "parse_slot_ranges", "parse_slots"]
+__all__ = ["COMMANDS", "failover_option", "parse_node_id", "parse_slot", "parse_slot_ranges"]
 
 COMMANDS, command = commands("cluster")
 
@@ -33,11 +33,6 @@ def parse_node_id(client: Client, raw: bytes) -> str:
     if wanted not in client.node.cluster.nodes:
         raise ReplyError(f"ERR Unknown node {wanted}")
     return wanted
-
-
-def parse_slots(*slots: bytes) -> list[int]:
-    """Returns the given slots in order, including repeated ones. Raises ReplyError if one is not valid."""
-    return [*map(parse_slot, slots)]
 
 
 def parse_slot_ranges(command: str, *pairs: bytes) -> list[int]:
@@ -80,13 +75,13 @@ async def _change_slots(client: Client, named: list[int], *, add: bool) -> Value
 @command("admin")
 async def cluster_addslots(client: Client, slot: bytes, *slots: bytes) -> Value:
     """Assigns slots to this node."""
-    return await _change_slots(client, parse_slots(slot, *slots), add=True)
+    return await _change_slots(client, [*map(parse_slot, (slot, *slots))], add=True)
 
 
 @command("admin")
 async def cluster_delslots(client: Client, slot: bytes, *slots: bytes) -> Value:
     """Removes slots from their owners."""
-    return await _change_slots(client, parse_slots(slot, *slots), add=False)
+    return await _change_slots(client, [*map(parse_slot, (slot, *slots))], add=False)
 
 
 @command("admin")

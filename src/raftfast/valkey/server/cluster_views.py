@@ -130,7 +130,7 @@ def _nodes(client: Client, topology: Topology) -> Steps:
     return Text("".join(lines))
 
 
-@command("connection")
+@command("connection", alias="cluster|slaves")
 def cluster_replicas(client: Client, node_id: bytes) -> Value:
     """Returns the replicas of a primary."""
     wanted = text(node_id)
@@ -141,12 +141,6 @@ def cluster_replicas(client: Client, node_id: bytes) -> Value:
         raise ReplyError("ERR The specified node is not a master")
     found = [topology.cluster.record(each.id, myself=client.node.node_id) for each in topology.replicas_of(wanted)]
     return [_line(client, record, client.node.linked) for record in found]
-
-
-@command("connection")
-def cluster_slaves(client: Client, node_id: bytes) -> Value:
-    """Returns the replicas of a primary."""
-    return cluster_replicas(client, node_id)
 
 
 # -- INFO ----------------------------------------------------------------------------------------------------------

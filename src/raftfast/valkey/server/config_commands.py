@@ -35,7 +35,6 @@ _MIN_TIMEOUT_MS = 100
 
 
 def _parameters(client: Client) -> dict[str, str]:
-    """Returns all parameters with their current values."""
     config = client.node.config
     myself = client.node.cluster.nodes.get(client.node.node_id)
     labels = labels_of(Address("", 0, 0) if myself is None else myself.address)

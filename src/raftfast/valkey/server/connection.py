@@ -189,7 +189,6 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """Closes the connection at once."""
         if self._transport is not None:
             self._transport.abort()
 
@@ -382,7 +381,6 @@ class Connection(asyncio.Protocol):
                 self._evict_clients()
 
     def memory_bytes(self) -> int:
-        """Returns the memory held for this client, in bytes."""
         held = self._queue_bytes + self._parser.held_bytes + self._client.transaction_bytes
         held += self._message_bytes + self._client.subscription_bytes
         if self._parts is not None:

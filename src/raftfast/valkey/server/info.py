@@ -13,12 +13,12 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 
+from raftfast.runtime.pubsub import CHANNELS, PATTERNS, SHARD_CHANNELS
 from raftfast.valkey.resp import Text, Value, text
 from raftfast.version import VERSION
 
 from . import role_command
 from .command import Client, commands
-from .pubsub_commands import pubsub_lines
 
 __all__ = ["COMMANDS", "info_of"]
 
@@ -84,6 +84,7 @@ def _memory(client: Client) -> Lines:
 
 
 def _stats(client: Client) -> Lines:
+    subscribers = client.port.pubsub.subscribers
     return [
         ("total_connections_received", client.port.connections_received),
         ("total_commands_processed", client.port.commands_run),
@@ -92,17 +93,15 @@ def _stats(client: Client) -> Lines:
         ("expired_keys", client.port.store.expired if client.port.store is not None else 0),
         ("evicted_keys", 0),
         ("rejected_connections", client.port.connections_rejected),
-        *pubsub_lines(client),
+        ("pubsub_channels", len(subscribers[CHANNELS])),
+        ("pubsub_patterns", len(subscribers[PATTERNS])),
+        ("pubsubshard_channels", len(subscribers[SHARD_CHANNELS])),
     ]
 
 
 def _cpu(client: Client) -> Lines:
     used = resource.getrusage(resource.RUSAGE_SELF)
     return [("used_cpu_sys", f"{used.ru_stime:.6f}"), ("used_cpu_user", f"{used.ru_utime:.6f}")]
-
-
-def _cluster(client: Client) -> Lines:
-    return [("cluster_enabled", 1)]
 
 
 def _raftfast(client: Client) -> Lines:
@@ -145,7 +144,7 @@ _SECTIONS: dict[str, Callable[[Client], Lines]] = {
     "Stats": _stats,
     "Replication": role_command.lines,
     "CPU": _cpu,
-    "Cluster": _cluster,
+    "Cluster": lambda client: [("cluster_enabled", 1)],
     "Raftfast": _raftfast,
     "Keyspace": _keyspace,
 }

@@ -25,7 +25,7 @@ from raftfast.valkey.store import check_pattern
 from .command import Client, commands, refuse_if_not_allowed
 from .request_parser import Parts, Reply, gathered
 
-__all__ = ["COMMANDS", "message_of", "pubsub_lines", "unsubscribe_all"]
+__all__ = ["COMMANDS", "message_of", "unsubscribe_all"]
 
 _NAMES_AT_ONCE = 1000
 _COMPILED_AT_ONCE = 64
@@ -113,7 +113,6 @@ def _unsubscribe_one(client: Client, kind: bytes, name: bytes) -> None:
 
 
 def unsubscribe_all(client: Client) -> None:
-    """Ends all subscriptions of a client, of every kind."""
     for kind, names in client.subscribed.items():
         for name in list(names):
             _unsubscribe_one(client, kind, name)
@@ -250,13 +249,3 @@ def _counts(client: Client, kind: bytes, names: tuple[bytes, ...]) -> Value:
 def pubsub_numpat(client: Client) -> Value:
     """Returns the number of patterns that have subscribers."""
     return len(client.port.pubsub.subscribers[PATTERNS])
-
-
-def pubsub_lines(client: Client) -> list[tuple[str, object]]:
-    """Returns the Pub/Sub fields of INFO stats."""
-    subscribers = client.port.pubsub.subscribers
-    return [
-        ("pubsub_channels", len(subscribers[CHANNELS])),
-        ("pubsub_patterns", len(subscribers[PATTERNS])),
-        ("pubsubshard_channels", len(subscribers[SHARD_CHANNELS])),
-    ]

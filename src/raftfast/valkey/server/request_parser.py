@@ -5,6 +5,7 @@ This module does no I/O. `resp.replies` encodes the replies.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import TypeAlias
@@ -99,21 +100,6 @@ class RequestParser:
     causes an allocation by itself.
     """
 
-    __slots__ = (
-        "_arguments",
-        "_at",
-        "_bytes",
-        "_chunk",
-        "_has_fast_path",
-        "_limits",
-        "_missing",
-        "_need",
-        "_rest",
-        "_size",
-        "fault",
-        "is_cut",
-    )
-
     def __init__(self, limits: Limits) -> None:
         self.fault: str | None = None
         self.is_cut = False
@@ -171,7 +157,6 @@ class RequestParser:
         return commands
 
     def _keep_unparsed(self, chunk: bytes, at: int, *, is_cut: bool) -> None:
-        """Keeps the data that was not parsed."""
         self.is_cut = self.fault is None and is_cut and (at < len(chunk) or bool(self._rest))
         self._chunk, self._at = (chunk, at) if self.is_cut else (b"", 0)
         if not self.is_cut and self.fault is None and at < len(chunk):
@@ -304,54 +289,24 @@ def _whole_commands(data: bytes, position: int, max_steps: int) -> tuple[list[li
     return commands, position + len(window) - len(b"\r\n".join(lines[at:]))
 
 
-_ESCAPES = {110: 10, 114: 13, 116: 9, 98: 8, 97: 7}
+_QUOTED = re.compile(rb""""(?:\\.|[^"\\])*"|'(?:\\'|\\(?!')|[^'\\])*'""", re.DOTALL)
+_BALANCED = re.compile(rb"""(?:[^"']|%b)*""" % _QUOTED.pattern, re.DOTALL)
+_WORD = re.compile(rb"""(?:[^\s"']|%b)+""" % _QUOTED.pattern, re.DOTALL)
+_ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
+_ESCAPES = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 def _split_inline(line: bytes) -> list[bytes] | None:
     """Returns the arguments of an inline request, or None if quotes are not balanced. Quoting works as in Redis."""
     if b'"' not in line and b"'" not in line:
         return line.split()
-    arguments: list[bytes] = []
-    position = 0
-    while True:
-        while position < len(line) and line[position : position + 1].isspace():
-            position += 1
-        if position == len(line):
-            return arguments
-        argument = bytearray()
-        while position < len(line) and not line[position : position + 1].isspace():
-            quote = line[position]
-            if quote in b"\"'":
-                closed = _parse_quoted(line, position + 1, quote, argument)
-                if closed is None:
-                    return None
-                position = closed
-            else:
-                argument.append(quote)
-                position += 1
-        arguments.append(bytes(argument))
+    return [_QUOTED.sub(_unquoted, word) for word in _WORD.findall(line)] if _BALANCED.fullmatch(line) else None
 
 
-def _parse_quoted(line: bytes, position: int, quote: int, argument: bytearray) -> int | None:
-    """Adds the text up to the closing quote to `argument`. Returns the position after it, or None without a quote."""
-    while position < len(line):
-        byte = line[position]
-        if byte == quote:
-            return position + 1
-        if byte == 92 and position + 1 < len(line):
-            following = line[position + 1]
-            if quote == 34 and following == 120 and _is_hex(line[position + 2 : position + 4]):
-                argument.append(int(line[position + 2 : position + 4], 16))
-                position += 4
-                continue
-            if quote == 34 or following == 39:
-                argument.append(_ESCAPES.get(following, following) if quote == 34 else following)
-                position += 2
-                continue
-        argument.append(byte)
-        position += 1
-    return None
+def _unquoted(quoted: re.Match[bytes]) -> bytes:
+    text = quoted[0][1:-1]
+    return _ESCAPE.sub(_unescaped, text) if quoted[0].startswith(b'"') else text.replace(b"\\'", b"'")
 
 
-def _is_hex(digits: bytes) -> bool:
-    return len(digits) == 2 and all(digit in b"0123456789abcdefABCDEF" for digit in digits)
+def _unescaped(escape: re.Match[bytes]) -> bytes:
+    return bytes([int(escape[1], 16)]) if escape[1] else _ESCAPES.get(escape[2], escape[2])

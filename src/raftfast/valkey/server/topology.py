@@ -6,7 +6,7 @@ All replies about the cluster use this view. `as_assigned` returns it for nodes 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,7 +15,7 @@ from raftfast.core.metadata.view import Metadata, one_shard
 from raftfast.node import Node
 from raftfast.records import OpenSlots
 
-__all__ = ["Topology", "TopologySource", "as_assigned", "as_one_shard"]
+__all__ = ["Topology", "as_assigned", "as_one_shard"]
 
 _NONE = OpenSlots()
 
@@ -41,9 +41,6 @@ class Topology:
         """Returns the replicas of a primary, sorted by id."""
         found = [member for member in self.cluster.nodes.values() if member.primary_id == primary_id]
         return sorted(found, key=lambda member: member.id)
-
-
-TopologySource = Callable[[Node[Any]], Topology]
 
 
 def as_assigned(node: Node[Any]) -> Topology:

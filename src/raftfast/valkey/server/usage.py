@@ -75,7 +75,6 @@ def _word(word: str) -> _Argument:
 
 
 def _combined(alternatives: list[list[_Argument]]) -> _Argument:
-    """Combines alternatives into one argument."""
     parts = tuple(map(_joined, alternatives))
     return parts[0] if len(parts) == 1 else _Argument(parts=parts, oneof=True)
 

@@ -7,11 +7,9 @@ never come from the order of a Python `set`, which differs between processes.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import ClassVar, TypeVar
+from typing import ClassVar, Self
 
 __all__ = ["Collection"]
-
-_Self = TypeVar("_Self", bound="Collection")
 
 
 class Collection:
@@ -37,8 +35,7 @@ class Collection:
     def __len__(self) -> int:
         raise NotImplementedError
 
-    def copy(self: _Self) -> _Self:
-        """Returns a copy with the same elements."""
+    def copy(self) -> Self:
         twin = type(self)()
         twin.nbytes = self.nbytes
         for slot in self.__slots__:

@@ -341,7 +341,6 @@ class Keyspace:
         return found
 
     def clear(self) -> None:
-        """Removes all keys."""
         for key in self.watched:
             if self.find(key) is not None:
                 self._changed(key)
@@ -408,7 +407,6 @@ class Keyspace:
         return (number << 32 | start if number < BUCKETS else 0), found
 
     def keys_in_slot(self, slot: int) -> list[bytes]:
-        """Returns the keys in a hash slot."""
         for _ in self.make_index():
             pass
         return list(self._slots[slot])
@@ -425,23 +423,6 @@ class Keyspace:
                 self._slots[key_slot(key)][key] = None
             self._indexed += 1
             yield
-
-    def check(self) -> None:
-        """Checks the invariants of this class, for tests. Raises ValueError if one does not hold."""
-        values = dict(itertools.chain.from_iterable(part.items() for part in self._values.all))
-        for key, value in values.items():
-            if type(key) is not bytes or not (type(value) is bytes or (isinstance(value, Collection) and value)):
-                raise ValueError(f"invariant 1: {key!r} or its value has a wrong type, or is empty")
-            if isinstance(value, Collection) and value.nbytes != sum(map(len, value.fields())):
-                raise ValueError(f"the recorded length of {key!r} is wrong")
-        if self._nbytes != sum(len(key) + _length(value) for key, value in values.items()):
-            raise ValueError("the recorded length of all keys and values is wrong")
-        if not values.keys() >= set(itertools.chain.from_iterable(self._expiries.all)):
-            raise ValueError("invariant 2: a missing key has an expiry time")
-        if self._indexed == BUCKETS:
-            kept = [(slot, key) for slot, keys in enumerate(self._slots) for key in keys]
-            if sorted(kept) != sorted((key_slot(key), key) for key in values):
-                raise ValueError("invariant 3: the slot index differs from the keys")
 
 
 def _matching(

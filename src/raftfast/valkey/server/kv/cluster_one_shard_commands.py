@@ -9,13 +9,7 @@ from __future__ import annotations
 
 from raftfast.valkey.resp import OK, ReplyError, Value, text
 from raftfast.valkey.server.cluster_checks import check_state
-from raftfast.valkey.server.cluster_slot_commands import (
-    failover_option,
-    parse_node_id,
-    parse_slot,
-    parse_slot_ranges,
-    parse_slots,
-)
+from raftfast.valkey.server.cluster_slot_commands import failover_option, parse_node_id, parse_slot, parse_slot_ranges
 from raftfast.valkey.server.command import Client, commands
 
 __all__ = ["COMMANDS"]
@@ -28,7 +22,8 @@ COMMANDS, command = commands("cluster")
 @command("admin")
 def cluster_addslots(client: Client, slot: bytes, *slots: bytes) -> Value:
     """Accepted without effect, because all nodes have all slots."""
-    parse_slots(slot, *slots)
+    for each in (slot, *slots):
+        parse_slot(each)
     return OK
 
 

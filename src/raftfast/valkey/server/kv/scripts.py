@@ -195,7 +195,6 @@ class ScriptRunner:
     # -- one job -----------------------------------------------------------------------------------------------------
 
     async def _run_job(self, job: _Job, view: View) -> None:
-        """Runs the commands of a job on the view."""
         job.replies = None
         job.messages = []
         job.calls = 0
