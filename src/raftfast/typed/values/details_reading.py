@@ -241,12 +241,7 @@ class DetailReader:
         """Runs the code that gives a record its attributes, and undoes what that does to the fields."""
         shape: Any = self._classes.record_of(type(record))
         undo = [self._undoing(each) for each in self._classes.reachable(record)]
-        try:
-            shape.adapter.derive(record, shape.adapter.values(record))
-        except (MemoryError, RecursionError):
-            raise
-        except Exception:  # a check can't refuse what is stored already
-            pass
+        shape.derive(record, shape.adapter.values(record))
         for step in filter(None, undo):
             step()
 
@@ -256,7 +251,8 @@ class DetailReader:
             fields = shape.adapter.values(value)
             if id(value) in self._shared:  # its first place has given it its attributes
                 self._attributes[:0] = [(value, *each) for each in attributes_of(shape, value).items()]
-            return None if ABSENT in map(_identity, fields.values()) else partial(shape.adapter.fill, value, fields)
+            is_whole = all(each is not ABSENT for each in fields.values())
+            return partial(shape.adapter.fill, value, fields) if is_whole else None
         base = base_of(value)
         if base not in (dict, list, set, deque):
             return None
@@ -379,10 +375,6 @@ def _default(classes: Classes, description: Any) -> Any:
     reader = DetailReader(classes, fields, {"": outline_of(form_of(Any).shape)})
     reader.apply([["field", [""], description]])
     return fields[""]
-
-
-def _identity(value: Any) -> Any:
-    return value if value is ABSENT else None
 
 
 def _filled(empty: Any, base: Any, content: Any) -> Any:
