@@ -384,6 +384,27 @@ def test_attribute_of_an_exception_is_kept() -> None:
     assert restored(state).errors[0].seen == 1
 
 
+@pytest.mark.parametrize("line", ["s.items.append(Item('a')); s.items[0].name = None", "s.items.append(Item('b'))"])
+def test_error_of_post_init_in_a_restore_is_logged_once(caplog: pytest.LogCaptureFixture, line: str) -> None:
+    @dataclass
+    class Item:
+        name: str
+
+        def __post_init__(self) -> None:
+            if is_strict and self.name != "a":
+                raise ValueError("a secret")
+
+    is_strict = False
+    Item.__name__ = f"Item{len(line)}"  # a process logs once for each name
+    state = after(state_with(items=list[Item]))
+    exec(line, {"s": state, "Item": Item})
+    is_strict = True
+    assert restored(state).items == restored(state).items == state.items
+    (text,) = caplog.messages
+    assert f"the code of {Item.__name__}, such as __post_init__, has raised ValueError" in text
+    assert "secret" not in text
+
+
 # -- digests -----------------------------------------------------------------------------------------------------------
 
 COMPARED = state_with(users=list[User], pages=list[Page], counts=list[dict[str, int]], scores=dict[Player, int])
@@ -430,6 +451,10 @@ def test_digest_covers_wrong_items_and_attributes() -> None:
         ("s.b.append([1]); s.a = s.b", "s.a == s.b and s.a is not s.b and s.a[0] is not s.b[0]"),
         ("s.a.append([1]); s.c['k'] = s.a[0]; s.a, s.b = s.b, s.a", "s.a == [] and s.b[0] is s.c['k']"),
         ("s.a.append([1]); s.c['k'] = s.a[0]; s.b = s.a; s.a = []", "s.b[0] is s.c['k']"),
+        ("s.a += [2], [1]; s.b = s.a; x = s.b; s.a = []; x.sort()", "s.b == [[1], [2]]"),
+        ("s.a += [2], [1]; x = s.a; s.b = x; s.a = []; x.sort()", "s.b == [[1], [2]]"),
+        ("s.a.append([1]); s.b = s.a; x = s.b[0]; s.a = []; x.append(2)", "s.b == [[1, 2]]"),
+        ("s.a += [2], [1]; s.c['k'] = s.a[1]; s.b = s.a; s.a = []; s.b.sort()", "s.b[0] is s.c['k']"),
         ("s.a = BOARD; s.a[0][0] += 1", "BOARD == [[0], [0]] != s.a"),
         ("s.a = list(BOARD); s.a[0][0] += 1", "BOARD == [[0], [0]] != s.a"),
         (
@@ -452,6 +477,66 @@ def test_assignment(line: str, check: str) -> None:
 def test_assignment_refuses_a_wrong_value(value: str) -> None:
     with pytest.raises((TypeError, ValueError), match=r"App\.a"):
         after(state_with(a=list[list[int]]), f"s.a = {value}")
+
+
+def test_command_that_changes_a_moved_field_and_its_copy_fails() -> None:
+    state = after(state_with(a=list[int], b=list[int], rows=LargeDict[int, int]))
+    with pytest.raises(RuntimeError, match=r"App\.b lacks the changes"):
+        state.apply(
+            1, type(state).run.encode("s.b = s.a; x = s.b; s.a = []; x.append(1); s.b.append(2); s.rows[1] = 1")
+        )
+    assert state.rows._pages.thread is None  # the error has not left it open
+    assert (state.b, dict(restored(state).rows)) == ([2], {1: 1})
+
+
+def test_field_does_not_move_in_a_later_command() -> None:
+    state = after(state_with(a=list[int], b=list[int], c=list[list[int]]), "s.c.append(s.a); s.b = s.a", "s.a = []")
+    assert state.b is not state.c[0]
+
+
+@dataclass
+class Order:
+    status: Status
+    lines: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Receipt:
+    status: Status
+
+
+class OrderModel(pydantic.BaseModel):
+    status: Status | None
+
+
+@pytest.mark.parametrize(
+    ("hint", "make", "read"),
+    [
+        (Order | None, "Order('paid')", "v.status"),
+        (OrderModel | None, "OrderModel.model_construct(status='paid')", "v.status"),
+        (list[Order | int], "[1, Order('paid')]", "v[1].status"),
+        (list[Receipt], "[Receipt('paid')]", "v[0].status"),
+        (deque[tuple[int, Status]], "deque([(1, 'paid')])", "v[0][1]"),
+        (dict[Decimal, Status], "{Decimal(1): Status.NEW, Decimal(2): 'paid'}", "v[2]"),
+        (dict[Status, list[Status]], "{'paid': ['paid']}", "next(iter(v))"),
+        (dict[Status, list[Status]], "{'paid': ['paid']}", "v['paid'][0]"),
+        (Counter[Status], "Counter(['paid', 'paid'])", "[*v.elements()][1]"),
+        (set[Receipt], "{Receipt('paid')}", "next(iter(v)).status"),
+        (list[frozenset[Status]], "[frozenset(['paid'])]", "min(v[0])"),
+    ],
+)
+def test_assignment_puts_in_the_member_of_an_enum_and_keeps_the_object(hint: Any, make: str, read: str) -> None:
+    state = after(state_with(v=hint), f"x = {make}; s.v = x; assert s.v is x")
+    assert [eval(read, {"v": each.v}) is Status.PAID for each in (state, restored(state))] == [True, True]
+
+
+def test_conversion_of_a_frozen_record_leaves_its_other_places_alike_on_all_members() -> None:
+    kind = state_with(a=list[Receipt], b=list[Receipt], c=list[Receipt])
+    replaying = after(kind, "x = Receipt('paid'); s.a.append(x); s.b.append(x)")
+    members = [restored(replaying), replaying]
+    for state in members:
+        state.apply(2, kind.run.encode("s.c = list(s.a)"))
+    assert len({(type(each.a[0].status), type(each.b[0].status)) for each in members}) == 1
 
 
 def test_record_that_holds_a_constant_stays_shared_on_all_members() -> None:

@@ -6,21 +6,24 @@ It holds the object itself, as in Python. But it gets a copy if the value
 - holds a `defaultdict`, to which a local read would add a key on one member;
 - is immutable, so that `self.status = "paid"` gives the member of an enum.
 
-A constant of the program, which a command must not change, is replaced by a copy wherever the value has it.
+A constant of the program, which a command must not change, is replaced by a copy wherever the value has it. Likewise,
+`Order(status="paid")` gets the member of its enum.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from contextlib import suppress
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from raftfast.typed.values import walk
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form
+from raftfast.typed.values.enums import with_members
 from raftfast.typed.values.outlines import outline_of
 from raftfast.typed.values.shapes import DictLike, Refused
 
+from . import dispatch
 from .plan import Plan
 
 __all__ = ["Assignments"]
@@ -34,14 +37,13 @@ class Assignments:
         self.can_assign = partial(walk.Walk().can_assign, plan.constants.by_id)
         """Is quick, and tells of most values that they need no call of `assigned`."""
         self.originals: dict[str, Any] = {}
-        """For each field to which the command number `_index` has assigned another field, the value of that one."""
-        self._index = 0
+        """For each field to which this command has assigned another field, the value of that one."""
+        self._moves: dict[str, tuple[Any, Any, bytes]] = {}
+        """For each field in which an original has replaced its copy: both, and the text that they had then."""
+        self._is_end_due = False
 
-    def assigned(self, name: str, value: Any, fields: dict[str, Any], index: int) -> Any:
-        """Returns the new value of a field in the command number `index`. Raises Refused."""
-        if index != self._index:
-            self.originals.clear()
-            self._index = index
+    def assigned(self, name: str, value: Any, fields: dict[str, Any], executor: dispatch.Executor) -> Any:
+        """Returns the new value of a field in the command that `executor` applies. Raises Refused."""
         form = self._plan.fields[name]
         is_field = any(each is value for each in fields.values())
         if is_field or isinstance(value, DictLike):
@@ -52,6 +54,9 @@ class Assignments:
             new = self._checked(form, dict(value) if type(value) is defaultdict else value)
         self._end_move(name, fields)
         if is_field and not (isinstance(value, DictLike) or name in self._plan.large):
+            if not self._is_end_due:
+                self._is_end_due = True
+                executor.after = partial(self._end_command, executor.after)
             self.originals[name] = value
         return new
 
@@ -63,14 +68,49 @@ class Assignments:
         if not (is_mutable or found.attributes) or any(isinstance(each, defaultdict) for _, _, each in found.odd):
             return form.codec.copy(value, MAX_STORED_DEPTH)
         constants = self._plan.constants
-        return value if constants.by_id.keys().isdisjoint(found.first) else constants.replace_in(outline, value)
+        if not constants.by_id.keys().isdisjoint(found.first):
+            value = constants.replace_in(outline, value)
+        return with_members(outline, value, found)
 
     def _end_move(self, name: str, fields: dict[str, Any]) -> None:
         """After `self.old = self.now; self.now = []`, `old` has the original, whose parts an index may share."""
         self.originals.pop(name, None)
         other = next((other for other, original in self.originals.items() if original is fields[name]), None)
         if other is not None:
-            original, encode = self.originals.pop(other), self._plan.fields[other].encode
-            with suppress(Refused):  # the command has changed one of the two
-                if encode(original) == encode(fields[other]):
-                    fields[other] = original
+            original, copy = self.originals.pop(other), fields[other]
+            text = self._text(other, copy)
+            if text and text == self._text(other, original):  # otherwise the command has changed one of the two
+                fields[other] = original
+                self._moves[other] = original, copy, text
+
+    def _end_command(self, then: Callable[[Any], None] | None, state: Any) -> None:
+        try:
+            self._undo_moves(vars(state))
+        finally:
+            self._is_end_due = False
+            self.originals.clear()
+            self._moves.clear()
+            if then is not None:  # last, because it counts the references to the values of a `LargeDict`
+                then(state)
+
+    def _undo_moves(self, fields: dict[str, Any]) -> None:
+        """Gives a field its copy back if the command has changed that through a variable, after the move."""
+        conflicts = []
+        for name, (original, copy, text) in self._moves.items():
+            if fields.get(name) is original and self._text(name, copy) != text:
+                if self._text(name, original) == text:
+                    fields[name] = copy
+                else:
+                    conflicts.append(name)
+        if conflicts:
+            raise RuntimeError(
+                f"{self._plan.name}.{conflicts[0]} lacks the changes that the command has made through a variable. "
+                "Take that variable after the assignment to the field from which the value came"
+            )
+
+    def _text(self, name: str, value: Any) -> bytes:
+        """Returns nothing for a value of a wrong type."""
+        try:
+            return self._plan.fields[name].encode(value)
+        except Refused:
+            return b""

@@ -15,7 +15,7 @@ from raftfast.typed.values import walk
 from raftfast.typed.values.classes import Classes
 from raftfast.typed.values.describing import SCALARS
 from raftfast.typed.values.hints import MAX_STORED_DEPTH
-from raftfast.typed.values.outlines import part_of
+from raftfast.typed.values.outlines import alternative_for, part_of
 from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.walk_kinds import Kind
 
@@ -82,11 +82,7 @@ class Constants:
 
         The rest stays the same object. A member that has restored it has no constant there, and must do the same.
         """
-        while outline.kind <= Kind.UNION:
-            if value is None:
-                return None
-            is_union = outline.kind == Kind.UNION
-            outline = outline.by_class.get(type(value)) or outline.choose(value) if is_union else outline.item
+        outline = alternative_for(outline, value)
         if id(value) in self.by_id:
             return codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
         if outline.kind <= Kind.CLOSED or outline.kind == Kind.SET:

@@ -34,7 +34,7 @@ from .singles import has_other_room, is_plain_value, names_of_class, other_slots
 from .unions import UnionShape
 from .walk_kinds import Kind
 
-__all__ = ["attributes_of", "outline_of", "part_of", "possible"]
+__all__ = ["alternative_for", "attributes_of", "outline_of", "part_of", "possible"]
 
 _SUBCLASSES = {float: (int, bool), int: (bool,)}
 """The further classes that keep their type under a hint."""
@@ -143,6 +143,14 @@ def possible(outline: walk.Outline | None) -> list[walk.Outline]:
     if outline is not None and outline.kind == Kind.OPTIONAL:
         return possible(outline.item)
     return [] if outline is None else list(outline.parts) if outline.kind == Kind.UNION else [outline]
+
+
+def alternative_for(outline: walk.Outline, value: Any) -> walk.Outline:
+    """Returns the outline with which a valid value is written, past unions. That of None may be an optional one."""
+    while outline.kind <= Kind.UNION and value is not None:
+        is_union = outline.kind == Kind.UNION
+        outline = outline.by_class.get(type(value)) or outline.choose(value) if is_union else outline.item
+    return outline
 
 
 def part_of(outline: walk.Outline | None, value: Any, step: Any, *, is_key: bool = False) -> walk.Outline | None:
