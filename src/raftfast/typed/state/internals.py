@@ -9,13 +9,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
 from dataclasses import dataclass
 from threading import get_ident as ident_before_patch
-from typing import (
-    Any,
-    Generic,
-    Protocol,
-    TypeAlias,
-    TypeVar,
-)
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 from raftfast.errors import (
     CommandFailed,

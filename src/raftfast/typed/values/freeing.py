@@ -13,14 +13,7 @@ from typing import Any
 from .hints import MAX_STORED_DEPTH
 from .losses import shapes_inside
 from .records import RecordShape
-from .shapes import (
-    CollectionShape,
-    DictShape,
-    JsonShape,
-    OptionalShape,
-    Shape,
-    TupleShape,
-)
+from .shapes import CollectionShape, DictShape, JsonShape, OptionalShape, Shape, TupleShape
 from .unions import UnionShape
 
 __all__ = ["clear_in_steps", "free"]
@@ -81,7 +74,6 @@ def _parts(shape: Shape, values: list[Any]) -> Iterator[tuple[Shape, list[Any]]]
         case RecordShape():
             get = shape.adapter.values
             for name, field in shape.fields.items():
-                if isinstance(
-                    field.shape.inner if isinstance(field.shape, OptionalShape) else field.shape, _CONTAINERS
-                ):
+                inner = field.shape.inner if isinstance(field.shape, OptionalShape) else field.shape
+                if isinstance(inner, _CONTAINERS):
                     yield field.shape, [get(value).get(name) for value in values if type(value) is shape.kind]

@@ -6,15 +6,7 @@ from typing import Any
 
 from .builtin_types import SHAPES, Flags
 from .records import RecordShape
-from .shapes import (
-    ChoiceShape,
-    CollectionShape,
-    ConvertedShape,
-    DictShape,
-    OptionalShape,
-    Shape,
-    TupleShape,
-)
+from .shapes import ChoiceShape, CollectionShape, ConvertedShape, DictShape, OptionalShape, Shape, TupleShape
 from .trees import Tree, unlinked
 from .unhashable import HashableShape
 from .unions import UnionShape
