@@ -19,6 +19,7 @@ from test_updates import agree
 import raftfast
 from allocations import blocks_at_each_line
 from raftfast.typed import router as routers
+from raftfast.typed import sizes
 from raftfast.typed.containers.tables.fifo import keys_now
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router
@@ -120,6 +121,7 @@ def test_large_container_inside_others_is_freed_in_steps_and_never_changed() -> 
 def test_node_warns_once_before_its_state_reaches_the_limit(monkeypatch, caplog) -> None:
     monkeypatch.setattr(routers, "MAX_STATE_BYTES", 400_000)
     monkeypatch.setattr(routers, "MAX_TABLES_BYTES", 1000)
+    monkeypatch.setattr(sizes, "MAX_RECORDS", 250_000)  # the pure package would warn of the records too
 
     def warnings(work: Callable[[], object]) -> list[str]:
         caplog.clear()

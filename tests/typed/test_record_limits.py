@@ -22,6 +22,7 @@ import pytest
 
 from node_cluster import CONFIG, error_of
 from raftfast import Rejected, State, command, store_as
+from raftfast.extensions import COMPILED
 from raftfast.testing import Cluster
 from raftfast.typed import sizes
 from raftfast.typed.router import Router
@@ -40,6 +41,8 @@ LIMITS = (
     "MAX_SLOW_RECORDS",
     "MAX_HOOKED_VALUES",
 )
+SLOWDOWN = 1 if COMPILED else 10
+"""The manual gives the pure package a tenth of each limit."""
 SLOTS = "slots=True, or move the field into a shared dict"
 MOVE = "elections: move the field into a shared dict"
 
@@ -157,9 +160,9 @@ def router_of(**fields: tuple[Any, Any]) -> Router:
 
 @pytest.fixture
 def warnings(monkeypatch, caplog) -> Callable[[Router], list[str]]:
-    """Divides the limits by 20, and gives a function that returns the warnings of a snapshot."""
+    """Sets a twentieth of the compiled limits, and gives a function that returns the warnings of a snapshot."""
     for name in LIMITS:
-        monkeypatch.setattr(sizes, name, getattr(sizes, name) // 20)
+        monkeypatch.setattr(sizes, name, getattr(sizes, name) * SLOWDOWN // 20)
 
     def of(router: Router) -> list[str]:
         caplog.clear()
@@ -332,7 +335,7 @@ def test_estimate_reads_no_more_of_a_larger_value(monkeypatch) -> None:
 def test_manual_has_the_limits_of_the_warning() -> None:
     section = (DOCS / "reference" / "sizes.md").read_text(encoding="utf-8").partition("## How many values")[2]
     rows = re.findall(r"^\| ([\d,]+) \|", section, re.MULTILINE)
-    assert rows == [f"{getattr(sizes, name):,}" for name in (*LIMITS, "MAX_KEPT_ROWS")]
+    assert rows == [f"{getattr(sizes, name) * SLOWDOWN:,}" for name in (*LIMITS, "MAX_KEPT_ROWS")]
 
 
 def bank(*, slots: bool) -> Any:
