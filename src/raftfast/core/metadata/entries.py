@@ -7,7 +7,7 @@ This file knows only the form of entries. What an entry does to the state is in 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar, Final
 
@@ -61,7 +61,7 @@ class Entry:
     """The level from which a leader appends entries of this type. Members below it can't read them (PROTOCOL 13)."""
 
     def _tokens(self) -> Iterable[object]:
-        return (getattr(self, field.name) for field in fields(self))
+        return [getattr(self, name) for name, _, _ in _FIELDS[type(self)]]
 
     def encode(self) -> bytes:
         """Returns the entry as bytes: `<TYPE>` or `<TYPE> <data>`.
@@ -234,7 +234,7 @@ def parse_entry(entry: bytes) -> Entry:
     tokens = data.split(b" ") if data else []
     if kind is Noop and len(tokens) == 2 and _STAMP.fullmatch(tokens[0]):
         return Stamp(tokens[0].decode("ascii"), _number(tokens[1], "revision"))
-    least = 2 if kind is NodeInfo else len(fields(kind))
+    least = 2 if kind is NodeInfo else len(_FIELDS[kind])
     is_open = kind in (NodeInfo, SlotChange)
     if len(tokens) < least or (len(tokens) > least and not is_open):
         raise EntryError(f"{_show(kind.TYPE)} has {len(tokens)} fields, not {least}{' or more' if is_open else ''}")
@@ -260,10 +260,7 @@ def opens_client(entry: bytes) -> bool:
 
 
 def _values(kind: type[Entry], tokens: list[bytes]) -> list[Any]:
-    """Reads the first fields of an entry by their annotations. Each is an id, an optional id or a number."""
-    readers: dict[object, Callable[[bytes, str], object]] = {"str": _id, "str | None": _id_or_none, "int": _number}
-    pairs = zip(fields(kind), tokens, strict=False)
-    return [readers[field.type](token, field.name.replace("_", " ")) for field, token in pairs]
+    return [read(token, what) for (_, what, read), token in zip(_FIELDS[kind], tokens, strict=False)]
 
 
 def _id(token: bytes, what: str) -> str:
@@ -322,3 +319,11 @@ def _ranges(tokens: list[bytes]) -> tuple[tuple[int, int], ...]:
 
 def _show(token: bytes) -> str:
     return repr(token if len(token) <= 48 else token[:45] + b"...")[1:]
+
+
+_READERS: dict[object, Any] = {"str": _id, "str | None": _id_or_none, "int": _number}
+_FIELDS: dict[type[Entry], list[tuple[str, str, Any]]] = {
+    kind: [(field.name, field.name.replace("_", " "), _READERS.get(field.type)) for field in fields(kind)]
+    for kind in (*_CLASSES.values(), Stamp)
+}
+"""The name of each field, its name in errors, and its reader if it is an id or a number."""
