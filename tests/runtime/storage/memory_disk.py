@@ -81,6 +81,9 @@ class MemoryDisk(Disk):
     def start_writeback(self, fd: int, offset: int) -> None:
         assert fd in self._open
 
+    def drop_cached(self, fd: int, length: int) -> None:
+        assert fd in self._open
+
     def rename(self, source: str, target: str) -> None:
         self._files[self._name(target)] = self._files.pop(self._name(source))
 

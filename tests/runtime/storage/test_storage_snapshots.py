@@ -132,6 +132,29 @@ def test_incoming_snapshot_may_have_pieces_of_any_size(tmp_path, size):
     storage.close()
 
 
+def test_arriving_state_leaves_the_cache_only_after_it_was_read(tmp_path):
+    dropped = [0]
+
+    class Noting(QuickDisk):
+        def drop_cached(self, fd, length):
+            dropped.append(length)
+            super().drop_cached(fd, length)
+
+    body = bytes(range(256)) * (40 << 10)
+    data = snapshot_of(body)
+    storage = opened(tmp_path, Noting())
+    incoming = storage.incoming(9, len(data))
+    incoming.write(0, data)
+    incoming.finish()
+    read = b""
+    for piece in incoming.read_arriving(lambda: False):
+        assert max(dropped) <= len(read)
+        read += piece
+    assert read == body
+    assert max(dropped) > len(body) // 2
+    storage.close()
+
+
 def test_incoming_snapshot_may_have_no_app_state(tmp_path):
     storage = opened(tmp_path)
     incoming = storage.incoming(9, len(HEAD))
