@@ -120,5 +120,6 @@ class StateSize:
             # Otherwise the entries after the new state would be gone when it is stored, and it could not be sent.
             index = next_index
             stored_bytes = self._storage.rewrite_bytes
-        tail_bytes = stored_bytes // 2 if stored_bytes >= _MIN_SENT_STATE else 0
+        # The other half of `max_log_bytes` is for the entries that are added during the transfer.
+        tail_bytes = min(stored_bytes, member.config.max_log_bytes) // 2 if stored_bytes >= _MIN_SENT_STATE else 0
         member.raft.keep_log_above(index, tail_bytes)
