@@ -52,6 +52,7 @@ async def is_accepted(listener: Listener, sock: socket.socket, host: str = "127.
 async def test_node_refuses_another_user_unless_it_is_insecure(tmp_path: Path, monkeypatch, caplog, settings) -> None:
     async with Node(tmp_path, host="127.0.0.1", **settings) as node:
         with socket.socket() as own, socket.socket() as other:
+            assert node._engine.dialer.is_private == (not settings)
             assert await is_accepted(node._run._listener, own)
             give_away(other, monkeypatch)
             assert await is_accepted(node._run._listener, other) == bool(settings)
