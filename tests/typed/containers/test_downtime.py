@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from node_cluster import until
-from raftfast import Config, Dropped, Node, NotLinearizable, StorageError
+from raftfast import Config, Dropped, Node, NotLinearizable, StorageError, TimedOut
 from raftfast.cli import run as run_command
 from raftfast.cli.node_process import unused_ports
 from raftfast.runtime.clocks import ClockWatch
@@ -292,4 +292,17 @@ async def test_nobody_reads_an_overdue_key_while_the_leader_makes_no_progress(tm
     await node.close()
     assert list(map(type, errors)) == [NotLinearizable, NotLinearizable, Dropped]
     assert (has_started, keys) == (False, [])
+    caplog.clear()
+
+
+async def test_ready_timeout_bounds_the_wait_for_overdue_keys(tmp_path: Path, ahead, caplog) -> None:
+    config = Config(node_timeout=0.1)
+    async with Node(tmp_path, config=config) as node:
+        await node.dict("d", int).set("short", 1, ttl=60)
+    ahead[ALL] = HOUR
+    with (
+        patch.object(ClockWatch, "quorum_time", side_effect=Dropped("too few members have told their time")),
+        pytest.raises(TimedOut, match="expired in a downtime"),
+    ):
+        await Node(tmp_path, config=config, ready_timeout=2).start()
     caplog.clear()
