@@ -21,8 +21,6 @@ from .node_process import HOST, NodeProcess, ProcessFailed
 from .plot import percentile, plot
 from .resp_client import encode_command
 
-__all__ = ["command"]
-
 _KEYS = 10_000
 _PERCENTILES = (50, 90, 99, 99.9)
 _START_SECONDS = 60.0

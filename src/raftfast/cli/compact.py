@@ -16,8 +16,6 @@ from .bus import Bus, Unanswered, access_options, open_bus
 from .text import printable, short_size, short_time
 from .view import ask_member, compaction_progress
 
-__all__ = ["command"]
-
 
 @click.command("compact")
 @click.argument("address", metavar="[HOST:PORT]", required=False)

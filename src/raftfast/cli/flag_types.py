@@ -10,8 +10,6 @@ import click
 
 from raftfast.spelling import parse_duration, parse_list, parse_size
 
-__all__ = ["Duration", "Size", "join_lists"]
-
 _log = logging.getLogger("raftfast.cli")
 
 

@@ -9,8 +9,6 @@ from pathlib import Path
 from raftfast.errors import StorageError
 from raftfast.runtime.storage import FolderInUse
 
-__all__ = ["advice_if_in_use"]
-
 
 @contextmanager
 def advice_if_in_use(directory: Path, advice: str) -> Iterator[None]:

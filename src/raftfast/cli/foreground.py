@@ -17,8 +17,6 @@ from raftfast.valkey import server
 if TYPE_CHECKING:
     from raftfast.valkey.governor import Governor
 
-__all__ = ["open_http", "run_until", "stop_on_signals"]
-
 
 async def run_until(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> None:
     """Runs `work` until it ends or `stop` is set. Raises the exception that ends it."""

@@ -11,8 +11,6 @@ from prometheus_client.registry import Collector
 from raftfast.valkey.governor import Governor
 from raftfast.valkey.governor.reports import ServerInfo
 
-__all__ = ["GovernedCollector"]
-
 _OF_SERVERS: dict[str, tuple[str, Callable[[ServerInfo], float]]] = {
     "linked": ("1 if the server is a replica that hears its primary", lambda server: server.is_linked),
     "offset_bytes": ("position in the replication stream", lambda server: server.offset),

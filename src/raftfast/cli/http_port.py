@@ -22,8 +22,6 @@ from raftfast.valkey.governor import Governor
 
 from .governed_metrics import GovernedCollector
 
-__all__ = ["serving_http"]
-
 
 class _HttpServer(ThreadingMixIn, WSGIServer):
     daemon_threads = True

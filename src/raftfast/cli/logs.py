@@ -12,8 +12,6 @@ from datetime import UTC, datetime
 from . import nonblocking_stderr
 from .text import printable
 
-__all__ = ["FORMATS", "LEVELS", "configure"]
-
 FORMATS = ("plain", "json")
 LEVELS = ("debug", "info", "warning", "error", "critical")
 

@@ -11,8 +11,6 @@ from typing import Any
 from raftfast.typed.values import codec
 from raftfast.typed.values.encoding import parsed
 
-__all__ = ["LongJson", "parsed_lazily"]
-
 _GROUP_BYTES = 1 << 15
 _GROUP_ITEMS = 16
 

@@ -17,8 +17,6 @@ from typing import Self
 
 from raftfast.valkey.resp import ReplyError
 
-__all__ = ["HOST", "NodeProcess", "ProcessFailed", "poll", "serve_command", "unused_ports"]
-
 HOST = "127.0.0.1"
 _PAUSE = 0.02
 _MAX_HELD = 256 if sys.platform == "linux" else 0  # on macOS, no server can listen on a reserved port

@@ -14,8 +14,6 @@ from collections import deque
 from contextlib import suppress
 from typing import Any
 
-__all__ = ["NonblockingStream", "install", "settle"]
-
 _MAX_HELD = 1 << 20
 _SETTLE_SECONDS = 1.0
 """Seconds that the process waits at its end for the last lines to be written."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-__all__ = ["percentile", "plot"]
-
 _WIDTH = 800
 _HEIGHT = 560
 _LEFT = 70

@@ -17,8 +17,6 @@ from raftfast.runtime.storage.folder import refuse_if_copied
 from .folder_in_use import advice_if_in_use
 from .text import printable, warn
 
-__all__ = ["command"]
-
 _FLAG = "--i-understand-that-acknowledged-writes-may-be-lost"
 
 

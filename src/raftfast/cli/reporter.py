@@ -7,8 +7,6 @@ import time
 from rich.console import Console
 from rich.text import Text
 
-__all__ = ["Reporter"]
-
 
 class Reporter:
     """Prints the steps of a run. A context manager: it restores the terminal however the run ends."""

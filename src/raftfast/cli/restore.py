@@ -14,8 +14,6 @@ from raftfast.node.restore import restore
 from .folder_in_use import advice_if_in_use
 from .text import printable
 
-__all__ = ["command"]
-
 
 @click.command("restore")
 @click.argument("file", type=click.Path(path_type=Path))

@@ -12,8 +12,6 @@ from raftfast.runtime.storage import Disk
 
 from .text import printable, warn
 
-__all__ = ["command", "make_secret"]
-
 
 @click.command("secret")
 @click.argument("file", type=click.Path(path_type=Path))

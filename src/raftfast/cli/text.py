@@ -7,8 +7,6 @@ import sys
 
 import click
 
-__all__ = ["json_line", "one_line", "printable", "short_size", "short_time", "warn"]
-
 # Made once, because `dump` prints millions of values.
 _IN_ASCII = json.JSONEncoder(check_circular=False)
 _IN_UTF8 = json.JSONEncoder(check_circular=False, ensure_ascii=False)

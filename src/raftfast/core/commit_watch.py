@@ -9,8 +9,6 @@ from .metadata.entries import Level
 from .metadata.session_table import CLOSING
 from .metadata.sessions import Sessions
 
-__all__ = ["CommitWatch"]
-
 _MAX_HEAD_BYTES = 128
 """More than the term, the type and the identity of an entry with commands."""
 

@@ -10,8 +10,6 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import TypeVar
 
-__all__ = ["choose_victim", "source_of"]
-
 _T = TypeVar("_T")
 
 

@@ -8,8 +8,6 @@ from raftfast.errors import ClusterRestored
 
 from .metadata.lineage import Lineage
 
-__all__ = ["Ahead", "restored"]
-
 
 def restored(finding: str) -> ClusterRestored:
     """Returns the error that ends a process whose copy of the state belongs to another history."""

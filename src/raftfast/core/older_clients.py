@@ -8,8 +8,6 @@ from typing import NamedTuple
 
 from raftfast.messages import Module
 
-__all__ = ["OLDER_CLIENTS", "ClientLevel", "OlderClients"]
-
 OLDER_CLIENTS = int.from_bytes(b"raftolds")
 """The id of the MODULE message in which a member names its older clients."""
 

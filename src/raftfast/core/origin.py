@@ -16,8 +16,6 @@ from .metadata.entries import NodeInfo, NodeJoin, parse_entry
 from .metadata.members import ClusterMember, bits_of, canonical_address, record_of
 from .metadata.state import ClusterState
 
-__all__ = ["Identity", "Origin", "PeerNames", "place_of"]
-
 _KEPT = frozenset({"availability-zone", "client-ipv4", "client-ipv6", "nodename"})
 """The address fields that a node keeps from its file unless it is told otherwise."""
 

@@ -11,8 +11,6 @@ from enum import Enum
 from .consensus import Raft, Standing
 from .metadata.sessions import Sessions
 
-__all__ = ["Phase", "phase_of"]
-
 
 class Phase(Enum):
     """The phase of a node's membership in its cluster.

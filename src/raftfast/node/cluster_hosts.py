@@ -14,8 +14,6 @@ from raftfast.runtime.net import Listener
 from raftfast.runtime.net.link import reason_of
 from raftfast.runtime.net.names import last_addresses
 
-__all__ = ["listen_on_ipv6", "look_up_ahead"]
-
 _CHECK_SECONDS = 2.0
 _REFRESH_CHECKS = 30
 

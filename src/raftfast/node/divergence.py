@@ -10,8 +10,6 @@ from raftfast.runtime.engine import Engine
 from raftfast.runtime.module_messages import Modules
 from raftfast.runtime.storage.kept_files import KeptFiles
 
-__all__ = ["compare_client", "has_other_code", "watch_member"]
-
 PACE = Pace()
 
 

@@ -15,8 +15,6 @@ from raftfast.typed.shared import Machine
 
 from .process import exiting
 
-__all__ = ["ForkedChild", "call_once_loaded", "wait_for_own_copy"]
-
 
 class _Run(Protocol):
     """See `Run`."""

@@ -14,8 +14,6 @@ from raftfast.runtime.background import repeat
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.storage.folder import NOTE_NAME
 
-__all__ = ["Note", "keep_following", "leave_note", "prefer_member", "read_note"]
-
 _POLL_SECONDS = 0.2
 
 _LOOPBACK = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}

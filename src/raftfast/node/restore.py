@@ -50,17 +50,6 @@ from raftfast.runtime.storage import (
 )
 from raftfast.runtime.storage.disk import errors_at
 
-__all__ = [
-    "Recovery",
-    "Restored",
-    "plan_of_folder",
-    "plan_recovery",
-    "recover",
-    "renumbered",
-    "restore",
-    "restored_state",
-]
-
 _log = logging.getLogger("raftfast")
 
 _ALONE = "this node is already a single-node cluster: there is nothing to recover"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from enum import IntEnum, auto
 
-__all__ = ["Stage"]
-
 
 class Stage(IntEnum):
     """How far a `Run` has come. It may skip stages, but never goes back.

@@ -10,8 +10,6 @@ from raftfast.core.snapshots.restore_progress import RestoreProgress
 from raftfast.runtime import log_messages
 from raftfast.runtime.opening import Opened
 
-__all__ = ["until_opened"]
-
 _log = logging.getLogger("raftfast.node")
 
 

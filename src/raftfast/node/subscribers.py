@@ -8,8 +8,6 @@ from weakref import WeakSet
 
 from raftfast.core.member import Event
 
-__all__ = ["Subscribers"]
-
 _EVENTS_KEPT = 1024
 
 

@@ -8,8 +8,6 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any, TypeVar
 
-__all__ = ["Timeouts"]
-
 _T = TypeVar("_T")
 
 _LATE = object()

@@ -6,8 +6,6 @@ from collections import deque
 from functools import cache, partial
 from itertools import pairwise, repeat
 
-__all__ = ["was_collecting", "watch_collector"]
-
 _events: deque[tuple[str, float]] = deque(maxlen=2048)
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextvars
 import decimal
 
-__all__ = ["IS_UPDATING_STATE", "detached_context", "new_command_context"]
-
 IS_UPDATING_STATE = contextvars.ContextVar("raftfast.is_updating_state", default=False)
 """Whether the running code applies an entry, or puts a restored state in place."""
 

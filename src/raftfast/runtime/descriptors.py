@@ -13,8 +13,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-__all__ = ["close", "ensure_free", "hold", "release", "use"]
-
 _Result = TypeVar("_Result")
 
 _SPARES = 16

@@ -8,8 +8,6 @@ from typing import NamedTuple
 
 from raftfast.core.member import StoreJob
 
-__all__ = ["Rewrite", "join_jobs"]
-
 _MAX_JOB_BYTES = 1 << 20
 """Jobs larger than this are not joined with later ones, so that progress stays visible on a slow disk."""
 

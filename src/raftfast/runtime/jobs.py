@@ -15,8 +15,6 @@ from raftfast.statemachine import Replacement
 from .command_context import new_command_context
 from .world import Worker, World
 
-__all__ = ["Jobs"]
-
 
 class _Driver(Protocol):
     """See `Driver`."""

@@ -8,8 +8,6 @@ from raftfast.messages import Module
 
 from .engine import Engine
 
-__all__ = ["Modules"]
-
 
 class Modules:
     """The MODULE messages of one node."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-__all__ = ["MAX_PATTERN_BYTES", "glob"]
-
 MAX_PATTERN_BYTES = 256
 """Maximum length of a client's pattern. Longer ones take long to compile and to match."""
 

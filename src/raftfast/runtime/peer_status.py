@@ -14,8 +14,6 @@ from raftfast.messages import Message, Module
 
 from .net import Dialer, Link, PeerAuth
 
-__all__ = ["ask_status"]
-
 _MAX_SECONDS = 1.0
 
 

@@ -22,21 +22,6 @@ from raftfast.messages import Publish
 from .net import Link
 from .patterns import MAX_PATTERN_BYTES, glob
 
-__all__ = [
-    "CHANNELS",
-    "KINDS",
-    "MAX_CHANNEL_BYTES",
-    "MAX_TOTAL_PATTERN_BYTES",
-    "PATTERNS",
-    "SHARD_CHANNELS",
-    "Delivery",
-    "Message",
-    "Messages",
-    "PubSub",
-    "encoded",
-    "new_message",
-]
-
 CHANNELS, PATTERNS, SHARD_CHANNELS = KINDS = b"", b"p", b"s"
 """Kinds of subscription, by the prefix of their commands: SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE."""
 

@@ -20,8 +20,6 @@ from .log_messages import NodeLog
 from .storage import Storage
 from .world import World
 
-__all__ = ["StorageQueue"]
-
 
 class _Driver(Protocol):
     """See `Driver`."""

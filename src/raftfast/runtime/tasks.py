@@ -9,8 +9,6 @@ from contextvars import Context
 from traceback import format_exception
 from typing import Any, TypeAlias, TypeVar
 
-__all__ = ["KeptTask", "Log", "start_for_program", "start_task"]
-
 _T = TypeVar("_T")
 
 Log: TypeAlias = Callable[[int, str], object]

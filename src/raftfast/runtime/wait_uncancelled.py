@@ -8,8 +8,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-__all__ = ["wait_uncancelled"]
-
 
 async def wait_uncancelled(future: asyncio.Future[Any]) -> None:
     """Waits until `future` is done, and ignores its result. A cancellation of the caller is raised only afterwards."""

@@ -13,8 +13,6 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any, ParamSpec, TypeAlias, TypeVar
 
-__all__ = ["DaemonWorker", "NewWorker", "joined_worker"]
-
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 

@@ -8,8 +8,6 @@ from contextvars import Context
 from typing import Protocol
 from weakref import WeakKeyDictionary
 
-__all__ = ["YoungLeases"]
-
 
 class _Lease(Protocol):
     def _set_timers(self, sent: float) -> None: ...

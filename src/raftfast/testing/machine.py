@@ -7,8 +7,6 @@ from collections.abc import Iterable
 from raftfast.errors import SnapshotError
 from raftfast.statemachine import StateMachine
 
-__all__ = ["Registers"]
-
 
 class Registers(StateMachine):
     """Named registers. The command `<name> <value>` writes one, and returns its old value (empty if it had none)."""

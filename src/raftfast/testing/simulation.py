@@ -40,9 +40,6 @@ from .world.process import SimulatedNode
 from .world.settings import Faults, draw_config, draw_faults
 from .world.timeline import Timeline, Trace
 
-__all__ = ["Simulation", "SimulationFailure"]
-
-
 __tracebackhide__ = True
 """Makes pytest omit the frames of this module from tracebacks."""
 

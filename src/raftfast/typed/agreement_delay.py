@@ -12,8 +12,6 @@ from raftfast.runtime.facts import NodeFacts
 
 from .containers.tables.tables import Tables
 
-__all__ = ["AgreementDelay"]
-
 _TABLE = "delays"
 
 

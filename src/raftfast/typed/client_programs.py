@@ -12,8 +12,6 @@ from raftfast.runtime.facts import NodeFacts
 
 from .containers.tables.tables import Tables
 
-__all__ = ["ClientPrograms", "digest_of"]
-
 _TABLE = "clients"
 
 _LINGER_SECONDS = 1.0

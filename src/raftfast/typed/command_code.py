@@ -14,8 +14,6 @@ from .router import OWN, Router
 from .state.source import Source, Sources
 from .state.state import Command, State
 
-__all__ = ["CommandCode", "check_deterministic", "code_of", "refuse_nondeterministic"]
-
 _Methods = dict[str, dict[str, int]]
 """The `Source.parts` of a command's methods, by the version that has replaced each. The present one has ""."""
 

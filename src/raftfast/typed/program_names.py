@@ -10,8 +10,6 @@ from .client_programs import digest_of
 from .state.program import Program
 from .values.encoding import Tree
 
-__all__ = ["Programs", "log_changes", "name_of"]
-
 _log = logging.getLogger("raftfast.node")
 
 

@@ -18,8 +18,6 @@ from raftfast.hot import batch as hot_batch
 from .capacity import free_capacity
 from .pending import ClientSession
 
-__all__ = ["WITHDRAWN", "Call", "CallQueue", "Deadlines", "Submitted", "error_of_many"]
-
 Deadlines: TypeAlias = dict[Any, float]
 """When the `timeout` of each submitted command ends, by its future. A command is removed only when it is sent."""
 

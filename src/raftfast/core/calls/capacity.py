@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from raftfast.hot import batch as hot_batch
 
-__all__ = ["free_capacity", "take_capacity"]
-
 
 def take_capacity(intake: hot_batch.Intake, count: int, nbytes: int) -> None:
     """Counts commands or cluster changes as outstanding, without a look at the limits."""

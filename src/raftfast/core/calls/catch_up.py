@@ -11,8 +11,6 @@ from collections import deque
 from raftfast.config import Config
 from raftfast.messages import Module
 
-__all__ = ["LAG_NOTICE", "NOTICE_TIME", "CatchUp"]
-
 LAG_NOTICE = Module(int.from_bytes(b"raftslow"), 0, b"")
 """The message that a member sends to the others at each heartbeat while it or one of its clients asks for time."""
 

@@ -10,8 +10,6 @@ from itertools import repeat
 
 from raftfast.statemachine import LeveledMachine
 
-__all__ = ["RAW_KIND", "SLOW_COMMAND", "Cost"]
-
 RAW_KIND = b""
 
 SLOW_COMMAND = 0.0002

@@ -11,8 +11,6 @@ from .catch_up import NOTICE_TIME, CatchUp
 from .proposals import NO_LEADER, Proposals
 from .unused_sessions import UnusedSessions
 
-__all__ = ["FlowControl"]
-
 
 class FlowControl:
     """The timers of a process's calls, and its answer to a process that is late.

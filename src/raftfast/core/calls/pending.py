@@ -15,8 +15,6 @@ from raftfast.hot import batch as hot_batch
 from .capacity import free_capacity
 from .pace import Pace
 
-__all__ = ["ClientSession", "Forwarded", "PendingProposals", "Proposal"]
-
 
 class ClientSession:
     """A session of this process: its client id and the sequence numbers that are outstanding (PROTOCOL 6.3).

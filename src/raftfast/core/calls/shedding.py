@@ -14,8 +14,6 @@ from raftfast.config import Config
 
 from .pending import Proposal
 
-__all__ = ["Shedding"]
-
 _MAX_TIMEOUTS = 40
 """Node timeouts after which the limit must be found again, because the callers may have changed."""
 

@@ -16,8 +16,6 @@ from raftfast.records import HardState
 
 from .update import Send
 
-__all__ = ["Durability"]
-
 
 class _Promised:
     """The term and vote that a storage job makes durable, and the messages that wait for it."""

@@ -6,8 +6,6 @@ from collections import deque
 
 from raftfast.config import Config
 
-__all__ = ["Lag"]
-
 
 class Lag:
     """Samples of the leader's commit index, each with the time at which this node learned it.

@@ -11,8 +11,6 @@ from collections.abc import Callable
 from raftfast.config import Config
 from raftfast.hot import RaftLog
 
-__all__ = ["Trimming"]
-
 _MAX_BYTES_PER_KEPT_ENTRY = 256 << 10
 """If entries are larger on average, fewer than `trim_keep` stay, so that an idle member holds little memory."""
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Any
 
-__all__ = ["ReadRounds"]
-
 
 class ReadRounds:
     """The reads that wait for the next round, and those that the running round will confirm."""

@@ -8,8 +8,6 @@ from typing import Any, NamedTuple
 from raftfast.messages import Message
 from raftfast.records import HardState
 
-__all__ = ["InstalledSnapshot", "RaftUpdate", "Send"]
-
 
 class Send(NamedTuple):
     """A message for the peer `to`.

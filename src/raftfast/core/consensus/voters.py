@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Set
 
-__all__ = ["VOTER_CHANGES", "VoterHistory", "founds_at", "is_majority", "voter_change"]
-
 VOTER_CHANGES = (b"ADD_VOTER ", b"DEL_VOTER ", b"NODE_JOIN ")
 """The prefixes of entries that may change the voters."""
 

@@ -7,8 +7,6 @@ from collections import deque
 from raftfast.config import Config
 from raftfast.core.replication.feed_messages import FeedOffer
 
-__all__ = ["ClientLag"]
-
 
 class ClientLag:
     """The commit indexes that offers have told in one term, each with the time until which it counts.

@@ -18,8 +18,6 @@ from raftfast.core.replication.links import LinkInfo, Links
 from raftfast.core.snapshots.outgoing import OutgoingSnapshots
 from raftfast.messages import Module
 
-__all__ = ["DOUBT", "Doubt", "Need"]
-
 DOUBT = int.from_bytes(b"raftmend")
 """The id of the MODULE messages. Their type is a `Need`, and their data the sender's last applied index."""
 

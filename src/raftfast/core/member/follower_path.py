@@ -16,8 +16,6 @@ from .client import FeedClient
 from .member import Member
 from .path_orders import PathOrders, deliver_publish
 
-__all__ = ["ClientPath", "FollowerPath"]
-
 
 class FollowerPath:
     """The path of a follower that receives the next commands from its leader."""

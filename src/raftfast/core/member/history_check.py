@@ -14,8 +14,6 @@ from raftfast.core.replication.feed_messages import FeedOffer
 from raftfast.errors import EntryError
 from raftfast.version import since
 
-__all__ = ["HistoryCheck"]
-
 _PATIENCE_TIMEOUTS = 5
 """Node timeouts for which a client looks for a member of its own history. Those may be electing a leader."""
 

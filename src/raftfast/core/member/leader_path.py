@@ -20,8 +20,6 @@ from raftfast.messages import AppendEntriesAck, Message, Propose, ReadIndex, Rea
 from .member import Member
 from .path_orders import NO_ORDERS, PathOrders, deliver_publish
 
-__all__ = ["MAX_STALL", "LeaderPath"]
-
 _MAX_JOINED_BYTES = 64 << 10
 """Forwarded entries wait for a write up to this size, and so do this node's own."""
 

@@ -14,8 +14,6 @@ from raftfast.core.replication.message_table import BYTES_ARRIVE, LOST_ENTRIES, 
 from raftfast.core.snapshots.sender import SnapshotSender
 from raftfast.version import since
 
-__all__ = ["Notices"]
-
 
 class Notices:
     """Sends this member's notices, and takes those of the others."""

@@ -7,8 +7,6 @@ from raftfast.messages import Message, Publish
 
 from .member import Member
 
-__all__ = ["NO_ORDERS", "PathOrders", "deliver_publish"]
-
 PathOrders = tuple[StoreJob | None, list[tuple[int, Message]]]
 """A job to store, and then messages to send, each with its link. The driver applies committed entries afterwards."""
 

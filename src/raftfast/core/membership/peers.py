@@ -19,8 +19,6 @@ from raftfast.hot import nodesconf
 from raftfast.messages import ADDRESS_TAKEN_OVER, AppendEntries, AppendEntriesAck, InstallSnapshot, Message, Removed
 from raftfast.records import Address
 
-__all__ = ["Peers"]
-
 _TRIES = 4
 """For how many node timeouts a member is dialled at its address, and then by its name."""
 

@@ -14,8 +14,6 @@ from raftfast.core.metadata.entries import AddVoter, DelVoter, Entry, NodeFail, 
 from raftfast.core.metadata.members import ClusterMember
 from raftfast.hot import nodesconf
 
-__all__ = ["LeaderView", "failovers", "failure_entries", "nodes_to_forget", "refusal_of_join", "voter_entry"]
-
 
 def refusal_of_join(join: NodeJoin, live_voters: Iterable[ClusterMember], replace_after: float) -> str:
     """Returns why a node may not join a cluster, or an empty text if it may.

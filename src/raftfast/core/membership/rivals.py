@@ -12,8 +12,6 @@ from raftfast.errors import StorageError
 
 from .peers import Peers
 
-__all__ = ["Rivals"]
-
 _SPLIT_SECONDS = 30.0
 """Seconds for which the greeting of another cluster counts, and between two errors about it."""
 

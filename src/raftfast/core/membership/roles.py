@@ -19,8 +19,6 @@ from raftfast.core.replication.read_barriers import Barriers
 from raftfast.messages import FailoverPaused, FailoverPrepare, ReplOffsets
 from raftfast.records import OpenSlots
 
-__all__ = ["DataPlane", "Roles"]
-
 _SHORTEST_PAUSE = 0.001
 """Seconds of the pause that ends a longer one. A data plane need not accept a pause of 0."""
 

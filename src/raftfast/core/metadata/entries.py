@@ -19,27 +19,6 @@ from raftfast.version import since
 
 from .lineage import STAMP_DIGITS
 
-__all__ = [
-    "MAX_TERMLESS_BYTES",
-    "AddVoter",
-    "DelVoter",
-    "Entry",
-    "Failover",
-    "Level",
-    "NodeFail",
-    "NodeForget",
-    "NodeInfo",
-    "NodeJoin",
-    "NodeRecover",
-    "Noop",
-    "SetReplicaOf",
-    "SlotChange",
-    "Stamp",
-    "carries_commands",
-    "opens_client",
-    "parse_entry",
-]
-
 MAX_TERMLESS_BYTES: Final = MAX_ENTRY_BYTES - 21
 """The maximum length of an entry without its term, so that its line fits with any term of up to 20 digits."""
 

@@ -6,8 +6,6 @@ import binascii
 
 from raftfast.records import SLOTS
 
-__all__ = ["key_slot"]
-
 
 def key_slot(key: bytes) -> int:
     """Returns the slot of `key`: CRC16/XMODEM modulo 16384, computed over the key's hash tag if it has one.

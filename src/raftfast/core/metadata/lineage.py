@@ -12,8 +12,6 @@ from typing import Final
 
 from raftfast.errors import EntryError
 
-__all__ = ["MAX_STAMPS", "STAMP_DIGITS", "Lineage"]
-
 MAX_STAMPS: Final = 100
 STAMP_DIGITS: Final = 16
 

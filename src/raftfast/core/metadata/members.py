@@ -11,8 +11,6 @@ from typing import Final
 from raftfast.errors import EntryError
 from raftfast.records import SLOTS, Address, NodeRecord
 
-__all__ = ["ClusterMember", "Ranges", "bits_of", "canonical_address", "frozen", "member_of", "ranges_of", "record_of"]
-
 Ranges = tuple[tuple[int, int], ...]
 
 _PORTS: Final = ("client-tls-port", "client-tcp-port", "tls-port")

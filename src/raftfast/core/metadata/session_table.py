@@ -17,20 +17,6 @@ from typing import Any, Final
 from raftfast.hot import batch as hot_batch
 from raftfast.version import since
 
-__all__ = [
-    "CLOSING",
-    "IN_ORDER",
-    "MAX_WINDOW",
-    "SKIPPING",
-    "Duplicate",
-    "EntryStatus",
-    "SessionRecord",
-    "SessionTable",
-    "owner_of",
-    "owner_tag",
-    "stamped_id",
-]
-
 MAX_WINDOW: Final = 1 << 20
 
 CLOSING: Final = (1 << 64) - 1

@@ -18,16 +18,6 @@ from raftfast.version import LEVEL, since
 from .sessions import Sessions
 from .state import ClusterState
 
-__all__ = [
-    "node_lines",
-    "parse_nodes",
-    "session_part",
-    "split_level",
-    "split_sessions",
-    "state_of",
-    "table_part",
-]
-
 _HEAD_LINES = re.compile(rb"level ([1-9][0-9]{0,19})\n(?:stamps ([0-9a-f:,]+)\n)?")
 _SESSIONS_LINE = re.compile(rb"sessions (0|[1-9][0-9]{0,19})")
 _MAX_SESSIONS_LINE_BYTES: Final = len(b"sessions ") + 20

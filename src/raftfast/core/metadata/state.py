@@ -37,8 +37,6 @@ from .lineage import Lineage
 from .members import ClusterMember, bits_of, canonical_address, frozen, member_of, ranges_of
 from .view import ALL_SLOTS, ClusterView, Metadata
 
-__all__ = ["HOLDS", "VALID", "ClusterState", "Verdict", "VerdictKind"]
-
 _MAX_U64: Final = (1 << 64) - 1
 _ID_LENGTH: Final = 40
 

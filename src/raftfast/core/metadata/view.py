@@ -11,8 +11,6 @@ from raftfast.records import SLOTS, NodeRecord
 
 from .members import ClusterMember, Ranges, record_of
 
-__all__ = ["ALL_SLOTS", "ClusterView", "Metadata", "one_shard"]
-
 ALL_SLOTS: Final = (1 << SLOTS) - 1
 """A number with one bit set for every slot."""
 

@@ -23,8 +23,6 @@ from raftfast.messages import ForgetVoter, Module, Propose, Reject
 
 from .links import LinkInfo, Links
 
-__all__ = ["GUARDED", "Basis", "Guarded", "PendingChanges"]
-
 GUARDED = int.from_bytes(b"raftonce")
 """The id of the MODULE message that carries a `Guarded` entry."""
 

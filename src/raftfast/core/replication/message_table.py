@@ -7,8 +7,6 @@ from typing import NamedTuple
 
 from raftfast import messages as m
 
-__all__ = ["BYTES_ARRIVE", "LOST_ENTRIES", "NO_LINK", "NO_READ", "PING", "TRAFFIC", "TrafficRule", "overdue_notice"]
-
 NO_READ = 0
 """The number that no read has. Between members, it makes a message `PING`, `BYTES_ARRIVE` or an `overdue_notice`."""
 

@@ -21,8 +21,6 @@ from raftfast.hot import batch as hot_batch
 from .cluster_changes import PendingChanges
 from .links import LinkInfo, Links
 
-__all__ = ["Barriers", "ReadRequests", "RemoteRead"]
-
 _MAX_OUTSTANDING = 4
 """Requests that may wait for their answers. With one, most reads would first wait for an earlier round trip."""
 

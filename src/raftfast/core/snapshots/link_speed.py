@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 
-__all__ = ["LinkSpeed"]
-
 
 class LinkSpeed:
     """Counts the bytes that a receiver has acknowledged in the last quarter of a node timeout.

@@ -9,8 +9,6 @@ from raftfast.core.context import Context
 
 from .outgoing import OutgoingSnapshot
 
-__all__ = ["LogTail"]
-
 _MAX_FACTOR = 64
 """The log in memory grows to at most this multiple of `max_log_bytes`: 16 GiB by default."""
 

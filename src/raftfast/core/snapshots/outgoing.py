@@ -16,8 +16,6 @@ from raftfast.core.orders import Capture, SnapshotOrder
 from raftfast.errors import InvariantViolation
 from raftfast.records import AppFile
 
-__all__ = ["OutgoingSnapshot", "OutgoingSnapshots"]
-
 _KEEP_TIMEOUTS = 10
 """Node timeouts for which a snapshot is kept after the last client has begun with it."""
 

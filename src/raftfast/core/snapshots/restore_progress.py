@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-__all__ = ["RestoreProgress"]
-
 
 class RestoreProgress:
     """The progress of one restore. The thread that restores writes it, and any thread may read it."""

@@ -14,8 +14,6 @@ from contextlib import suppress
 
 from . import signals
 
-__all__ = ["CLOSE_SECONDS", "end_process", "is_server", "is_test", "note_starter", "stop_server"]
-
 CLOSE_SECONDS = 10.0
 """Seconds in which a program must close a node that has failed, if it wants to go on."""
 

@@ -18,18 +18,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Protocol
 
-__all__ = [
-    "IS_OWN",
-    "NOT_CONNECTED",
-    "NO_HOOKS",
-    "REFUSAL",
-    "forget",
-    "is_uwsgi_master",
-    "keep_alive",
-    "notice",
-    "watch",
-]
-
 REFUSAL = (
     "this process was forked from the member's process, as with gunicorn's --preload: "
     'only that one can use the node, unless it has mode="auto"'

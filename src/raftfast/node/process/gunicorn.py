@@ -23,8 +23,6 @@ from raftfast.runtime.storage.disk import has_green_threads
 
 from .hosted import STARTED, Hosted
 
-__all__ = ["before_start"]
-
 _ARBITER = "gunicorn.arbiter"
 
 _log = logging.getLogger("raftfast.node")

@@ -9,8 +9,6 @@ from typing import Any, Protocol
 
 from raftfast.config import Config
 
-__all__ = ["STARTED", "Hosted", "Owner"]
-
 
 class Owner(Protocol):
     """The `blocking.Node` itself."""

@@ -32,8 +32,6 @@ from raftfast.runtime.tasks import start_task
 
 from .hosted import STARTED, Hosted, Owner
 
-__all__ = ["end_at_exit"]
-
 _MAX_SECONDS = 8.0
 """Seconds of last calls. A thread that polls uses them all, so a `shutdown_timeout` for long jobs must not add more."""
 

@@ -18,8 +18,6 @@ from typing import Protocol
 from .exiting import is_server, stop_server
 from .signals import followed_by
 
-__all__ = ["lifespan"]
-
 _OWN_STOP_SECONDS = 1.0
 """A server that was starting or stopping ends within this time, with its own exit code."""
 

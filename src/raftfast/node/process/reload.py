@@ -13,8 +13,6 @@ from pathlib import Path
 
 from raftfast.runtime.storage import FolderInUse, refuse_if_in_use
 
-__all__ = ["wait_for_former_worker"]
-
 _MIN_AGE_SECONDS = 0.5
 """A worker that is not older than this one by so much was started with it, and is not going to end."""
 

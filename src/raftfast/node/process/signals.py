@@ -14,8 +14,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 
-__all__ = ["GracefulTerm", "exit_by_term", "followed_by", "in_child", "leave", "program_handles_term"]
-
 _TERMINATED = 128 + signal.SIGTERM
 """Exit code of a process killed by SIGTERM (128 + 15)."""
 

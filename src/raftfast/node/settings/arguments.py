@@ -24,26 +24,6 @@ from raftfast.messages import MAX_ADDRESS_BYTES
 from raftfast.records import SLOTS, Address, is_loopback
 from raftfast.statemachine import StateMachine
 
-__all__ = [
-    "ListenAddress",
-    "NodeOptions",
-    "check_length",
-    "checked_config",
-    "checked_label",
-    "checked_labels",
-    "checked_mode",
-    "checked_peers",
-    "checked_place",
-    "checked_port",
-    "checked_ready_timeout",
-    "checked_text",
-    "is_hidden",
-    "labelled",
-    "labels_of",
-    "slot_bits",
-    "split_address",
-]
-
 _LONG_NODE_TIMEOUT = 60.0
 """Seconds above which a node timeout was probably meant as milliseconds."""
 

@@ -18,8 +18,6 @@ from raftfast.spelling import parse_bool, parse_duration, parse_float, parse_int
 
 from .arguments import NodeOptions
 
-__all__ = ["SETTINGS", "arguments_in_environment", "check_names", "parse_setting", "variables", "with_environment"]
-
 SETTINGS = tuple(get_type_hints(Config))
 """The names of the fields of `Config`."""
 

@@ -7,8 +7,6 @@ from functools import wraps
 from traceback import clear_frames
 from typing import TypeVar, cast
 
-__all__ = ["hides_variables"]
-
 _Function = TypeVar("_Function", bound=Callable[..., object])
 
 

@@ -9,8 +9,6 @@ from pathlib import Path
 
 from raftfast.errors import ConfigError
 
-__all__ = ["is_comment", "read_utf8", "secret_lines"]
-
 # Text that was pasted or concatenated may have a no-break space, a byte order mark or a colour code in front.
 _COMMENT = re.compile(rb"(?:\s|\xc2\xa0|\xef\xbb\xbf|\x1b\[[0-9;]*m)*(?:#|(?://|;+|--)\s)")
 

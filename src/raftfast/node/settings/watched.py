@@ -13,8 +13,6 @@ from raftfast.runtime.threads import in_own_thread
 
 from .secret_frames import hides_variables
 
-__all__ = ["Watched"]
-
 CHECK_INTERVAL = 10.0
 """Seconds between two checks of the files."""
 

@@ -26,8 +26,6 @@ from raftfast.version import since
 
 from .interfaces import Change, Code, Files
 
-__all__ = ["CodeRecord", "CodeWatch"]
-
 _QUIET_BYTES_PER_SECOND = 10_000
 """How much a lone node writes on average, at most, to store its state when it is quiet."""
 

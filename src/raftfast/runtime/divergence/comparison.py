@@ -23,8 +23,6 @@ from .interfaces import Code, Files
 from .repair import SEE, Repair
 from .verdicts import RepairPauses, verdict_of
 
-__all__ = ["COMPARISON", "Comparison", "Pace"]
-
 COMPARISON = int.from_bytes(b"raftfast")
 """The id of the MODULE messages."""
 

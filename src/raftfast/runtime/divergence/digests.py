@@ -13,8 +13,6 @@ from raftfast.statemachine import StateMachine
 
 from .interfaces import Code
 
-__all__ = ["AGREED", "Digest", "Digests", "hash_of"]
-
 AGREED = "agreed"
 
 _BYTES_PER_SECOND = 20_000_000

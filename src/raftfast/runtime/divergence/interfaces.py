@@ -7,8 +7,6 @@ from typing import NamedTuple, Protocol
 
 from raftfast.runtime.storage import BackupHead, SnapshotFile
 
-__all__ = ["Change", "Code", "Files"]
-
 
 class Change(NamedTuple):
     """A command whose source has changed. Its calls begin with `prefix`, and `part` says for people what is new."""

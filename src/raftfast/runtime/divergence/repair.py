@@ -17,8 +17,6 @@ from raftfast.statemachine import LeveledMachine
 from .digests import Digest, Digests, hash_of
 from .interfaces import Code, Files
 
-__all__ = ["SEE", "Repair"]
-
 SEE = 'see "Members have different states" in docs/runbook.md'
 
 _MAX_REPAIRS = 2

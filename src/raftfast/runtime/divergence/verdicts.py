@@ -7,8 +7,6 @@ from collections.abc import Sequence
 
 from .digests import AGREED, Digest
 
-__all__ = ["RepairPauses", "verdict_of"]
-
 
 def verdict_of(votes: Sequence[Digest], voter_count: int, standing: Digest | None) -> Digest | None:
     """Returns the state that counts, or None if these votes do not tell. They have one form, the leader's first.

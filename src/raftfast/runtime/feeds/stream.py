@@ -21,8 +21,6 @@ from raftfast.runtime.snapshots.transfers import SnapshotIO
 from raftfast.runtime.storage import SnapshotCheck
 from raftfast.runtime.world import Link, World
 
-__all__ = ["Owner", "Stream"]
-
 _PART_BYTES = WINDOW_BYTES // 4
 """Bytes of entries in one message, and of the smallest piece of a snapshot."""
 

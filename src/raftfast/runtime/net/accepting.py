@@ -17,8 +17,6 @@ from raftfast.runtime.tasks import start_task
 
 from .link import reason_of
 
-__all__ = ["Acceptor"]
-
 _RETRY_SECONDS = 1.0
 """Seconds to wait before trying again when no connection can be accepted."""
 

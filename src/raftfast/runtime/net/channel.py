@@ -10,8 +10,6 @@ from raftfast.runtime.net.cipher import Cipher
 from .link import Link
 from .peer_auth import PeerAuth
 
-__all__ = ["Channel"]
-
 _PIECE = 1 << 18
 """Bytes to encrypt at a time. The buffer for them grows by copying, and is kept as long as the channel."""
 

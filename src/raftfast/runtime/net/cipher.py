@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import ssl
 
-__all__ = ["CLOSED", "Cipher", "describe"]
-
 CLOSED = "closed by the peer"
 """The reason if the peer closed the connection without giving one."""
 

@@ -7,8 +7,6 @@ from dataclasses import dataclass, field, fields
 
 from raftfast.messages import AppendEntries, AppendEntriesAck, Message, Module, Publish
 
-__all__ = ["FaultLog", "LinkStats"]
-
 _logger = logging.getLogger("raftfast.net")
 
 _MAX_PEERS = 1024

@@ -17,8 +17,6 @@ from .link import Link, ip_of
 from .peer_auth import PeerAuth
 from .stats import LinkStats
 
-__all__ = ["Stranger", "Strangers"]
-
 _MAX_HANDSHAKE_SECONDS = 5.0
 _BURST = 10
 _HANDSHAKES_PER_SECOND = 100.0

@@ -7,8 +7,6 @@ from pathlib import Path
 
 from raftfast.errors import ConfigError
 
-__all__ = ["load_certificates", "new_context", "restore_context_class"]
-
 
 def new_context(
     *, is_server: bool, least: ssl.TLSVersion, requires_certificate: bool, checks_hostname: bool = False

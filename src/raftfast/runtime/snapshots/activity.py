@@ -12,8 +12,6 @@ from raftfast.core.orders import Transfer
 from raftfast.core.severity import INFO, WARNING
 from raftfast.runtime.log_messages import NodeLog
 
-__all__ = ["LastCompaction", "SnapshotActivity"]
-
 _LINES_PER_MINUTE = 5
 """Lines of one kind that are logged before the others are summed up. A start alone may cause two compactions."""
 

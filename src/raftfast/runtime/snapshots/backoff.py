@@ -18,8 +18,6 @@ from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.log_messages import NodeLog
 from raftfast.runtime.storage import Storage
 
-__all__ = ["Backoff", "delay_after", "result_or_error"]
-
 _T = TypeVar("_T")
 
 _MIN_DELAY = 1.0

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["ReplayTime"]
-
 _MAX_WAIT_FOR_CORE = 0.25
 """If a step waits for more seconds than this, the rest counts as the time of its commands."""
 

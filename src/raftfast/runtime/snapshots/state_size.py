@@ -10,8 +10,6 @@ from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.storage import Storage
 from raftfast.statemachine import LeveledMachine, StateMachine
 
-__all__ = ["StateSize"]
-
 _MIN_SENT_STATE = 4 << 20
 """The log after a stored state of this size is kept in memory. A smaller snapshot is quickly made again."""
 

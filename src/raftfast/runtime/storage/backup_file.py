@@ -22,8 +22,6 @@ from raftfast.hot import nodesconf
 from .disk import PIECE_BYTES, Disk, errors_at, read_exactly, read_pieces, write_all
 from .snapshot_files import SnapshotHead
 
-__all__ = ["BackupFile", "BackupHead", "BackupWriter", "is_backup", "write_backup"]
-
 _START = b"raftfast-backup "
 _HEAD = re.compile(
     _START + rb"1 (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,19}) (0|[1-9][0-9]{0,19}) "

@@ -18,8 +18,6 @@ from raftfast.version import LEVELS, since
 
 from .disk import PIECE_BYTES, errors_at
 
-__all__ = ["app_of", "head_of", "inspect", "log_texts", "parse", "refusal_of", "salt_of", "stored_in"]
-
 _ID = re.compile("[0-9a-z]{40}")
 
 _OWN_VARS = frozenset(

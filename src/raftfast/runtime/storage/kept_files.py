@@ -10,8 +10,6 @@ from .disk import Disk, errors_at, opened, write_all
 from .folder import CODE_NAME
 from .snapshot_files import SnapshotFile
 
-__all__ = ["KeptFiles"]
-
 
 class KeptFiles:
     """These files of one folder. `runtime.divergence.interfaces.Files` documents the calls."""

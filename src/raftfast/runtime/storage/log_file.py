@@ -14,8 +14,6 @@ from raftfast.records import HardState
 
 from .disk import PIECE_BYTES, Disk, check_written, read_exactly, read_pieces, shorten, write_all
 
-__all__ = ["ConfFile"]
-
 
 class ConfFile:
     """An open `nodes.conf`, with the position of each line. `salt` is that of a filled file, or 0.

@@ -19,8 +19,6 @@ from .conffile import parse
 from .disk import PIECE_BYTES, Disk, errors_at, open_new, opened, read_exactly, shorten, write_all
 from .folder import CONF_NAME, Folder
 
-__all__ = ["Repair", "copy_aside", "repair_tail"]
-
 
 class Repair(NamedTuple):
     """A finished repair: why the file was invalid, which bytes were dropped, and the path of the original's copy."""

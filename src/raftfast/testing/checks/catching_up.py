@@ -13,7 +13,6 @@ from raftfast.testing.world.process import SimulatedNode
 if TYPE_CHECKING:
     from raftfast.testing.simulation import Simulation
 
-__all__ = ["return_over_slow_link", "wait_for"]
 
 _ALLOWANCE = 1.5
 """A member may take this many times what the bandwidth needs, plus T."""

@@ -11,9 +11,6 @@ from collections import OrderedDict
 from raftfast.core.metadata.entries import Entry, Failover, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.core.metadata.state import ClusterState
 
-__all__ = ["BrokenInvariant", "SessionOracle", "ShardOracle"]
-
-
 _Shard = frozenset[tuple[str, str | None]]
 """The members of a shard, each with the id of its primary, or None if it is a primary."""
 

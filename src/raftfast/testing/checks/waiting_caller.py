@@ -6,8 +6,6 @@ from raftfast.runtime.driver import Driver
 
 from .oracles import BrokenInvariant
 
-__all__ = ["Watcher"]
-
 _PERIOD = 200
 _WATCHED_READS = 30
 """The caller waits during the last of each `_PERIOD` reads, so that a follower still offloads most of the time."""

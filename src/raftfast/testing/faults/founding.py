@@ -17,7 +17,6 @@ from raftfast.testing.world.process import SimulatedNode
 if TYPE_CHECKING:
     from raftfast.testing.simulation import Simulation
 
-__all__ = ["disturb_founding"]
 
 _MAX_FAULTS = 8
 _KINDS = ("crash", "lose", "lose", "pause", "cut", "stall", "drift")

@@ -16,7 +16,6 @@ from raftfast.testing.world.process import SimulatedNode
 if TYPE_CHECKING:
     from raftfast.testing.simulation import Simulation
 
-__all__ = ["Operators"]
 
 _VOTER_CHANGES = (b" ADD_VOTER ", b" DEL_VOTER ")
 

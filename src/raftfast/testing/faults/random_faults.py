@@ -17,7 +17,6 @@ from . import disk_sizes
 if TYPE_CHECKING:
     from raftfast.testing.simulation import Simulation
 
-__all__ = ["Storm"]
 
 _MAX_NODES = 9
 

@@ -15,8 +15,6 @@ from abc import ABCMeta, update_abstractmethods
 from types import CellType, FunctionType, ModuleType
 from typing import Any
 
-__all__ = ["dumps", "loads"]
-
 _MADE_BY_PYTHON = {"__dict__", "__weakref__", "__abstractmethods__", "_abc_impl"}
 
 

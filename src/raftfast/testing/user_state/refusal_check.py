@@ -6,8 +6,6 @@ from collections.abc import Callable
 
 from raftfast.typed.state.state import State
 
-__all__ = ["RefusalCheck"]
-
 _BYTES_PER_COMMAND = 2000
 """How much of the state a machine writes for this check, on average. A larger state is checked now and then."""
 

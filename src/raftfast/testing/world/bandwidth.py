@@ -15,7 +15,6 @@ from .timeline import Timeline
 if TYPE_CHECKING:
     from .network import End
 
-__all__ = ["SendBuffer", "SlowPath"]
 
 _SEGMENT_SECONDS = 0.02
 """A path sends for at most this long before the bytes travel on. Shorter segments would only make runs slower."""

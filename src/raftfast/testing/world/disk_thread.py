@@ -14,8 +14,6 @@ from raftfast.runtime.world import Done, Link, Worker
 
 from .simulated_disk import SimulatedDisk
 
-__all__ = ["DiskThread"]
-
 
 class DiskThread:
     """Implements `append`, `begin_offload`, `take_offload_entries` and `end_offload` of a `World`."""

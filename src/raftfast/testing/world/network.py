@@ -24,7 +24,6 @@ from .timeline import Timeline
 if TYPE_CHECKING:
     from .process import SimulatedNode
 
-__all__ = ["End", "Network"]
 
 _NEVER_LOST = frozenset({InstallSnapshot})
 """Messages that are never lost alone.

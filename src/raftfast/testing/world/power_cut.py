@@ -7,8 +7,6 @@ from collections.abc import Callable
 from raftfast.hot import nodesconf
 from raftfast.hot.nodesconf_filled import SECTOR_BYTES, write_sealed
 
-__all__ = ["PAGE_BYTES", "FilledFile", "after_power_cut", "during_truncation"]
-
 PAGE_BYTES = 4096
 
 

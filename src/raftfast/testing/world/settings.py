@@ -10,8 +10,6 @@ from random import Random
 
 from raftfast.config import Config
 
-__all__ = ["CALM", "Faults", "draw_config", "draw_faults"]
-
 
 @dataclass(frozen=True, slots=True)
 class Faults:

@@ -13,8 +13,6 @@ from typing import Any
 
 from raftfast.messages import Message, describe
 
-__all__ = ["Timeline", "Trace"]
-
 
 class Timeline:
     """Calls that are due at a virtual time. Calls for the same time are made in the order in which they were added."""

@@ -14,7 +14,6 @@ from raftfast.runtime.world import Done
 if TYPE_CHECKING:
     from .process import SimulatedNode
 
-__all__ = ["SimulatedWorker"]
 
 _MAX_SECONDS = 5.0
 

@@ -25,8 +25,6 @@ from raftfast.runtime.tasks import start_for_program
 
 from .leases import Held
 
-__all__ = ["as_exception", "call_in_task", "context_of_exit", "log_error_after_cancel", "stop_in"]
-
 _H = TypeVar("_H", bound=Held)
 
 _CLEAN_UP_TIMEOUTS = 3

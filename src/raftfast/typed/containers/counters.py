@@ -5,8 +5,6 @@ from __future__ import annotations
 from .base import NO_ITEM, Container
 from .tables.tables import Tables
 
-__all__ = ["SharedCounter"]
-
 _ADD = Tables.add.verb
 
 

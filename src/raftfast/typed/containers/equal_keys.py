@@ -34,8 +34,6 @@ from raftfast.typed.values.shapes import (
 )
 from raftfast.typed.values.unions import UnionShape
 
-__all__ = ["EqualKeys"]
-
 _FINAL = "="
 """Begins a key that would otherwise look as if it had to be converted."""
 

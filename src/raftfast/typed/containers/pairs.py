@@ -27,15 +27,6 @@ from raftfast.typed.values.shapes import (
 )
 from raftfast.typed.values.unions import UnionShape
 
-__all__ = [
-    "NAMED",
-    "has_text_list",
-    "has_union_with_text_list",
-    "looks_named",
-    "parsed_with_marks",
-    "with_marked_lists",
-]
-
 NAMED = "[\t"
 
 _NAMES = "|".join(

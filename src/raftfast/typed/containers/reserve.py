@@ -11,8 +11,6 @@ from typing import Any
 
 from raftfast.typed.values.encoding import parsed
 
-__all__ = ["RULES", "may_use_reserve"]
-
 _USER_TABLES = ("dict:", "set:", "counter:")
 """The tables to which a write adds data. Writes to the others renew a lease, move a job, or keep a small record."""
 

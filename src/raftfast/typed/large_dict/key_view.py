@@ -7,8 +7,6 @@ from typing import Any, NoReturn
 
 from .row_types import K
 
-__all__ = ["dict_keys"]
-
 
 class dict_keys(KeysView[K]):
     """A view of the index. It has the name of a dict's view, because the text of an error is the result of a command.

@@ -26,8 +26,6 @@ from raftfast.typed.values.shapes import DictLike, Refused
 from . import dispatch
 from .plan import Plan
 
-__all__ = ["Assignments"]
-
 
 class Assignments:
     """Serves one state."""

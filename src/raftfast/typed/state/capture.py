@@ -22,18 +22,6 @@ from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.shapes import CollectionShape, DictShape, Malformed, OptionalShape, PathKey, Refused
 from raftfast.typed.values.walk_kinds import Ranges
 
-__all__ = [
-    "CHECKSUM",
-    "DETAILS",
-    "DETAILS_DEPTH",
-    "Capture",
-    "apply_details",
-    "can_keep",
-    "texts_of",
-    "without_details",
-    "without_mark",
-]
-
 CHECKSUM = "="
 DETAILS = "#"
 """The keys that may follow the fields. Digests cover the checksum instead of the details."""

@@ -12,8 +12,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-__all__ = ["only_young_collections"]
-
 _SELDOM = 2003
 """Allows over a million new objects. It is no larger, because some of the program's own garbage waits as well."""
 

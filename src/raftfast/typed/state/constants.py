@@ -19,8 +19,6 @@ from raftfast.typed.values.outlines import alternative_for, part_of
 from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.walk_kinds import Kind
 
-__all__ = ["Constants"]
-
 _LIBRARIES = ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
 
 _HOLDERS = (SimpleNamespace, MappingProxyType, Enum)

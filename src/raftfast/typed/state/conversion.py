@@ -22,8 +22,6 @@ from raftfast.version import since
 from .capture import DETAILS, Capture, apply_details, texts_of, without_mark
 from .collector import only_young_collections
 
-__all__ = ["Conversion", "decoded", "has_additions"]
-
 _log = logging.getLogger("raftfast.node")
 
 

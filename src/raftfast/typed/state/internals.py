@@ -32,8 +32,6 @@ from .kept_rows import KeptRows
 from .own_errors import MARK, OwnErrors
 from .plan import ClusterSchema, Plan
 
-__all__ = ["Call", "StateInternals", "Submit", "SubmitMany"]
-
 Submit: TypeAlias = Callable[[bytes], Awaitable[bytes | None]]
 SubmitMany: TypeAlias = Callable[[list[bytes]], Awaitable[list[bytes | CommandFailed | None]]]
 

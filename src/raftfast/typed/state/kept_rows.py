@@ -30,8 +30,6 @@ from raftfast.typed.values.walk_kinds import Kind, Path
 
 from .plan import Plan
 
-__all__ = ["KeptRows", "cause_of"]
-
 _RowPages: TypeAlias = RowPages[Any, Any]
 
 _REVIEWS_PER_NEW_ROW = 2

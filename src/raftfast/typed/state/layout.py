@@ -13,8 +13,6 @@ from raftfast.typed.values.records import FIELDS_SET, FieldRule
 from .plan import Plan
 from .program import Program, common
 
-__all__ = ["lacked_names", "layout_of", "without_fields_set"]
-
 
 def layout_of(plan: Plan, agreed: Program) -> str:
     """Names the agreed fields that a class has, and the stored fields of their records.

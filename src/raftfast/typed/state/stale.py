@@ -14,8 +14,6 @@ from typing import Any
 
 from raftfast.runtime.command_context import IS_UPDATING_STATE
 
-__all__ = ["Gate", "guard", "unguard", "unguarded"]
-
 _RESTORING_THREADS = ("raftfast-state", "raftfast-disk")
 _HOOKS = ("compared_state", "makes_room", "snapshot_bytes")
 """Methods of a state that the node calls at any time. They may read the copy."""

@@ -9,8 +9,6 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, get_origin, get_type_hints
 
-__all__ = ["UndefinedHint", "class_hints", "hints_of", "method_hints", "own_annotations", "signature_of", "wraps"]
-
 _CLASS_VAR = re.compile(r"""(ForwardRef\()?['"]?(\w+\.)?ClassVar\b""")
 
 

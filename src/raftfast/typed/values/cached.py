@@ -5,8 +5,6 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, TypeVar
 
-__all__ = ["cached_property"]
-
 _T = TypeVar("_T")
 
 

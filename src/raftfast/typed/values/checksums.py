@@ -15,8 +15,6 @@ from .describing import MAX_NESTING, SCALARS, Describer, base_of
 from .shapes import DictLike
 from .singles import is_plain_value
 
-__all__ = ["Checksums", "checksum"]
-
 
 def checksum(parts: Any, start: int = 0) -> int:
     """Takes scalars in lists and tuples. `repr` would depend on the version of Unicode."""

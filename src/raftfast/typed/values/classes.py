@@ -15,8 +15,6 @@ from .records import FieldRule, RecordShape
 from .shapes import Unreadable, shown
 from .singles import is_stored
 
-__all__ = ["Classes", "can_make", "name_of"]
-
 _LIBRARIES = ("ipaddress", "pydantic", "pydantic_core", "re")
 
 

@@ -20,8 +20,6 @@ from uuid import UUID
 from .losses import shapes_inside
 from .records import RecordShape, is_frozen_with_dict
 
-__all__ = ["EXPOSED", "LASTING", "expose"]
-
 LASTING = (Enum, UUID, PurePath)
 """The classes of values that the collector knows, but that never refer to a record."""
 

@@ -16,8 +16,6 @@ from typing import Any, NamedTuple
 
 from .shapes import ABSENT
 
-__all__ = ["CONSTANT_FACTORIES", "Sample", "sample_of"]
-
 CONSTANT_FACTORIES = (list, dict, set, frozenset, tuple, deque, str, bytes, int, float, bool)
 
 _CLOCK_STEP = 1e-5

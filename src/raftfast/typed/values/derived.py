@@ -12,8 +12,6 @@ from .pieces import codec_of
 from .shapes import ABSENT, Refused
 from .walk_kinds import Path
 
-__all__ = ["Attributes", "Constant", "Derived", "LiveRecords", "has_scalars"]
-
 Attributes: TypeAlias = dict[tuple[Path, str], Any]
 """The descriptions of attributes, by the path of their record and their name."""
 

@@ -9,8 +9,6 @@ from .losses import Loss
 from .records import Adapter
 from .shapes import ABSENT
 
-__all__ = ["Declared", "Description", "attempt"]
-
 
 class Declared(NamedTuple):
     """A field, as its class declares it."""

@@ -22,8 +22,6 @@ from .pieces import PIECE_BYTES, codec_of
 from .shapes import ABSENT, CollectionShape
 from .walk_kinds import Kind, Path
 
-__all__ = ["Detail", "Details"]
-
 Detail: TypeAlias = tuple[Any, ...]
 
 _DEPTH = MAX_STORED_DEPTH + 1

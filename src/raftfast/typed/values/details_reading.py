@@ -22,8 +22,6 @@ from .records import RecordShape
 from .shapes import ABSENT, DictLike, Malformed, Unreadable, shown
 from .walk_kinds import Kind
 
-__all__ = ["DetailReader"]
-
 _ORDER = {"value": 0, "class": 0, "same": 1}
 """These kinds replace objects, so they come before all that refer to objects."""
 

@@ -17,8 +17,6 @@ from .shapes import Shape
 from .singles import is_plain_value
 from .walk_kinds import Kind, Path
 
-__all__ = ["with_members"]
-
 
 def with_members(outline: walk.Outline, value: Any, found: walk.Walk) -> Any:
     """Converts a valid value that `found` has walked, and returns it. Mutable parts change in place.

@@ -27,8 +27,6 @@ from .shapes import (
 from .type_names import TypeName, are_related, paired, parsed_name
 from .unions import UnionShape
 
-__all__ = ["Listed", "read_fitted", "read_marked", "warn_of_rival"]
-
 _log = logging.getLogger("raftfast.node")
 
 _PLAIN = {shape.name: shape for shape in SHAPES.values()}

@@ -16,8 +16,6 @@ from .records import RecordShape
 from .shapes import CollectionShape, DictShape, JsonShape, OptionalShape, Shape, TupleShape
 from .unions import UnionShape
 
-__all__ = ["clear_in_steps", "free"]
-
 _STEP = 1000
 
 _CYCLE_DEPTH = MAX_STORED_DEPTH - 8

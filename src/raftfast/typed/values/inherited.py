@@ -13,8 +13,6 @@ from typing import Any
 from .fitting import read_fitted
 from .shapes import ConvertedShape, JsonShape, Refused, Shape, SizeBudget, parsed
 
-__all__ = ["InheritedShape"]
-
 _MARK = "$inherited"
 
 

@@ -18,8 +18,6 @@ from typing import Any, Generic, TypedDict, TypeVar, get_args, get_origin
 
 from .builtin_types import Hook
 
-__all__ = ["MAPPED", "SECRET", "hook_for", "masked", "masked_command", "may_have_secret"]
-
 SECRET = "$secret"
 """The only key of a stored secret. It lets tools without the program's classes mask the value."""
 

@@ -14,8 +14,6 @@ from uuid import uuid4
 
 from .shapes import DictShape, OptionalShape, Refused, Shape, SizeBudget
 
-__all__ = ["NoneKeyRefused", "TrialBudget", "WidenedDictShape", "read_with_none_keys"]
-
 _STRING_OR_NONE_KEY = re.compile(r'("[^"\\]*+(?:\\.[^"\\]*+)*+")|null(?=:)', re.DOTALL)
 
 

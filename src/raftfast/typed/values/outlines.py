@@ -34,8 +34,6 @@ from .singles import has_other_room, is_plain_value, names_of_class, other_slots
 from .unions import UnionShape
 from .walk_kinds import Kind
 
-__all__ = ["alternative_for", "attributes_of", "outline_of", "part_of", "possible"]
-
 _SUBCLASSES = {float: (int, bool), int: (bool,)}
 """The further classes that keep their type under a hint."""
 

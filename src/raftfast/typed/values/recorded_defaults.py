@@ -14,8 +14,6 @@ from .records import FIELDS_SET
 from .trees import NO_VALUE, Tree, head_of
 from .type_names import paired
 
-__all__ = ["differing_additions", "is_default"]
-
 
 def is_default(record: Tree, name: str, value: Any) -> bool:
     """Returns whether the tree of a record has a field with this name and this default."""

@@ -16,17 +16,6 @@ from typing import Any, Literal, NamedTuple, TypeVar, get_args, get_origin
 from .annotations import UndefinedHint, hints_of, own_annotations
 from .builtin_types import HOOKS
 
-__all__ = [
-    "Scope",
-    "alternatives",
-    "is_literal",
-    "literals_of",
-    "resolved",
-    "stand_ins",
-    "substituted",
-    "variables_of",
-]
-
 _MAX_WRAPPERS = 100
 
 _WRAPPERS = ("Required", "NotRequired", "ReadOnly", "Final")

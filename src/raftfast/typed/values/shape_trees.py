@@ -11,8 +11,6 @@ from .trees import Tree, unlinked
 from .unhashable import HashableShape
 from .unions import UnionShape
 
-__all__ = ["tree_of"]
-
 _MAX_RECORDS = 1000
 _MAX_NESTING = 50
 """The limits of a tree that repeats a record at each place. They are those of raftfast 0.3, which reads no other."""

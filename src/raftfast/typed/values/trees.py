@@ -9,8 +9,6 @@ from typing import Any, TypeAlias
 
 from .type_names import paired
 
-__all__ = ["NO_VALUE", "Changed", "Tree", "closest", "common_tree", "head_of", "linked", "unlinked", "with_defaults_of"]
-
 Tree: TypeAlias = Any
 """A description of a type, which other versions of the program can read as JSON.
 

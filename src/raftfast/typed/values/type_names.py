@@ -11,8 +11,6 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import NamedTuple
 
-__all__ = ["TypeName", "are_related", "paired", "parsed_name"]
-
 _TOKENS = re.compile(r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|[][,|]|[^][,|'"]+""")
 
 _MAX_BRACKETS = 200

@@ -14,8 +14,6 @@ from .losses import shapes_inside
 from .records import RecordShape
 from .shapes import CollectionShape, ConvertedShape, DictShape, OptionalShape, Shape, TupleShape
 
-__all__ = ["HashableShape", "has_unhashable_keys", "hook_for_hashable"]
-
 
 class HashableShape(ConvertedShape):
     """A hashable subclass of a container. It has the text and the tree of its base, so a hint may change to it."""

@@ -7,8 +7,6 @@ from enum import IntEnum
 from typing import Any, TypeAlias
 from zoneinfo import ZoneInfo
 
-__all__ = ["MAX_DEPTH", "SAFE_DEPTH", "SCALARS", "Kind", "Path", "Ranges", "give_way", "has_usual_zone"]
-
 Path: TypeAlias = tuple[Any, ...]
 """The steps to a value: the name of a field, an index, or a key. A key that is no `str` or `int` is `(position,)`."""
 

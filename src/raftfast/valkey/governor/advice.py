@@ -8,8 +8,6 @@ from .election import answering, choose, choose_first, choose_heir, is_half_acco
 from .group import Group
 from .reports import Report
 
-__all__ = ["awaited", "concerns"]
-
 
 def awaited(group: Group, reports: Mapping[str, Report], members: Collection[str]) -> str:
     """Returns what a group without a primary waits for. Empty if it has a primary, or is about to get one."""

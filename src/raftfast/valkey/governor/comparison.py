@@ -17,8 +17,6 @@ from .group import Group
 from .reports import DataId, Report
 from .trouble import Trouble
 
-__all__ = ["Comparison"]
-
 _log = logging.getLogger("raftfast.governor")
 
 _POLL_SECONDS = 0.1

@@ -12,8 +12,6 @@ from raftfast.valkey.resp import ReplyError, encode_reply
 from .orders import Order
 from .reports import MAX_LAG, ServerInfo
 
-__all__ = ["ServerConnection", "parse_info"]
-
 _ANSWER_SECONDS = 1.0
 _HEARD_SECONDS = 1
 """Maximum age of the last message from a replica's primary, in whole seconds. The primary sends one each second."""

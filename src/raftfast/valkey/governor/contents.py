@@ -11,8 +11,6 @@ from raftfast.valkey.resp import ReplyError
 
 from .connection import ServerConnection
 
-__all__ = ["find_difference"]
-
 _KEYS_PER_CALL = 200
 _ANSWER_SECONDS = 60.0
 _CLOCK_SECONDS = 1.0

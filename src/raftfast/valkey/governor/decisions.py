@@ -12,8 +12,6 @@ from .election import answering, choose, choose_first, choose_heir, has_ended, h
 from .group import Group
 from .reports import MAX_LAG, REPORT_SECONDS, DataId, Report, ServerInfo
 
-__all__ = ["DOWN_AFTER", "LEASE", "Decision", "PendingDecision", "next_decision", "promotion", "unattended"]
-
 LEASE = MAX_LAG + 2.2
 """Seconds after which a primary without replicas surely refuses writes.
 

@@ -12,18 +12,6 @@ from typing import NamedTuple
 from .group import Group
 from .reports import NOWHERE, DataId, Report, ServerInfo
 
-__all__ = [
-    "Selection",
-    "answering",
-    "choose",
-    "choose_first",
-    "choose_heir",
-    "has_ended",
-    "hears_primary",
-    "is_half_accounted_for",
-    "objection",
-]
-
 _PROMOTE = "`SENTINEL PROMOTE NAME HOST:PORT`"
 _FORGET = "stop its process and remove it with `raftfast forget`"
 

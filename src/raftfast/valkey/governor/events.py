@@ -12,8 +12,6 @@ from raftfast.runtime.pubsub import PubSub
 
 from .governor import Governor
 
-__all__ = ["announce_switches"]
-
 _log = logging.getLogger("raftfast.governor")
 
 _POLL_SECONDS = 0.05

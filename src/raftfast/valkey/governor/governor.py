@@ -22,8 +22,6 @@ from .lineage import Lineage
 from .reports import REPORT_SECONDS, Report, ServerInfo, decode_report, encode_report
 from .trouble import LastingTroubles, Trouble
 
-__all__ = ["Governor"]
-
 _log = logging.getLogger("raftfast.governor")
 
 _CHANNEL = "__raftfast__:governor"

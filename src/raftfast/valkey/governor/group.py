@@ -7,8 +7,6 @@ from raftfast.typed.state.state import State, command
 from .lineage import Lineage
 from .reports import ServerInfo
 
-__all__ = ["Group"]
-
 
 class Group(State):
     """The state that the members agree on.

@@ -14,8 +14,6 @@ from .orders import Order, Orders, orders, orders_to_follow
 from .reports import NOWHERE, Report
 from .trouble import Trouble
 
-__all__ = ["Keeper"]
-
 _log = logging.getLogger("raftfast.governor")
 
 _CORRECTION = f"put `replicaof {NOWHERE.replace(':', ' ')}` into its configuration file"

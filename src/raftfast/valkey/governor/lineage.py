@@ -13,8 +13,6 @@ from typing import NamedTuple
 
 from .reports import ServerInfo
 
-__all__ = ["History", "Lineage", "Position"]
-
 _MAX_HISTORIES = 64
 """Older histories are forgotten. A server that comes back with one of them can't be compared with the others."""
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from .group import Group
 from .reports import MAX_LAG, NOWHERE, ServerInfo
 
-__all__ = ["Order", "Orders", "orders", "orders_to_follow"]
-
 Order = tuple[str, ...]
 """A command for a server."""
 

@@ -6,8 +6,6 @@ import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 
-__all__ = ["MAX_LAG", "NOWHERE", "REPORT_SECONDS", "DataId", "Report", "ServerInfo", "decode_report", "encode_report"]
-
 NOWHERE = "127.0.0.1:1"
 """An address that refuses every connection. A server that follows it takes no writes and gets no data."""
 

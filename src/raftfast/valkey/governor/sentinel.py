@@ -11,8 +11,6 @@ from .advice import awaited
 from .election import choose_heir
 from .governor import Governor
 
-__all__ = ["sentinel_commands"]
-
 
 def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
     """Returns the commands that answer for the group of `governor`, which clients call `name`."""

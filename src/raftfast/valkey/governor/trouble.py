@@ -5,8 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
-__all__ = ["LastingTroubles", "Trouble"]
-
 _log = logging.getLogger("raftfast.governor")
 
 

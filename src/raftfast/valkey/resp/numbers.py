@@ -12,8 +12,6 @@ from math import isfinite
 
 from .replies import ReplyError
 
-__all__ = ["MAX_INT64", "as_text", "double_of", "floating", "integer", "parse_int"]
-
 MAX_INT64 = (1 << 63) - 1
 
 _DIGITS = 64

@@ -14,30 +14,6 @@ from typing import Any, BinaryIO, TypeAlias
 
 from raftfast.errors import RaftError
 
-__all__ = [
-    "MAX_REPLY_BYTES",
-    "NO_LIST",
-    "OK",
-    "TOO_LARGE",
-    "Encoded",
-    "Members",
-    "Named",
-    "Pairs",
-    "Push",
-    "ReplyError",
-    "StatusReply",
-    "Text",
-    "Value",
-    "decode_result",
-    "double",
-    "encode_reply",
-    "pieces_of",
-    "read_reply",
-    "size_of",
-    "split",
-    "text",
-]
-
 MAX_REPLY_BYTES = 64 << 20
 """Longest reply of a log entry, as measured by `size_of`. Every member creates the reply, wherever the client is."""
 

@@ -22,17 +22,6 @@ from typing import Any, Self
 
 from .replies import ReplyError, StatusReply, Value, text
 
-__all__ = [
-    "Key",
-    "KeyCount",
-    "KeysAndTimeout",
-    "Pair",
-    "Row",
-    "StreamKeys",
-    "find",
-    "put",
-]
-
 Key = bytes
 Pair = bytes
 KeysAndTimeout = bytes

@@ -17,8 +17,6 @@ from raftfast.valkey.resp import OK, Members, ReplyError, Value, integer, text
 from .command import CATEGORIES, Client, commands
 from .users import AclError, User, Users, check_name
 
-__all__ = ["COMMANDS", "read_users", "replace_file"]
-
 _MAX_GENPASS_BITS = 4096
 _log = logging.getLogger("raftfast.server")
 

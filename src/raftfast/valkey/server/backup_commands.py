@@ -15,8 +15,6 @@ from raftfast.valkey.resp import OK, ReplyError, Value, integer
 
 from .command import Client, PortState, commands
 
-__all__ = ["COMMANDS", "MAX_PIECE_BYTES"]
-
 MAX_PIECE_BYTES = 1 << 20
 """Maximum number of bytes returned by one READ."""
 

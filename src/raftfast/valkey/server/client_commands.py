@@ -12,8 +12,6 @@ from .pubsub_commands import unsubscribe_all
 from .role_command import role_of
 from .users import User
 
-__all__ = ["COMMANDS"]
-
 _NO_PASSWORD = (
     "ERR AUTH <password> called without any password configured for the default user. "
     "Are you sure your configuration is correct?"

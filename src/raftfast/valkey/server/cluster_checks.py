@@ -10,8 +10,6 @@ from raftfast.valkey.resp import ReplyError
 
 from .command import Client
 
-__all__ = ["check_state", "checked_change"]
-
 
 async def check_state(client: Client, check: Callable[[], object]) -> None:
     """Runs `check`. If it raises ReplyError, catches up with the leader and runs it again.

@@ -19,8 +19,6 @@ from .command import Client, commands
 from .kv.key_commands import indexed
 from .request_parser import Reply
 
-__all__ = ["COMMANDS"]
-
 COMMANDS, command = commands("cluster")
 
 

@@ -13,8 +13,6 @@ from raftfast.valkey.resp import OK, ReplyError, Value, integer, text
 from .cluster_checks import check_state, checked_change
 from .command import Client, commands
 
-__all__ = ["COMMANDS", "failover_option", "parse_node_id", "parse_slot", "parse_slot_ranges"]
-
 COMMANDS, command = commands("cluster")
 
 

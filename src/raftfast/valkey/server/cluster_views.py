@@ -16,8 +16,6 @@ from .command import Client, commands
 from .request_parser import Parts, Reply
 from .topology import Topology
 
-__all__ = ["COMMANDS", "announced", "endpoint"]
-
 COMMANDS, command = commands("cluster")
 
 

@@ -16,8 +16,6 @@ from raftfast.valkey.store import check_pattern
 from .acl_commands import replace_file
 from .command import ENDPOINT_TYPES, Client, commands
 
-__all__ = ["COMMANDS"]
-
 COMMANDS, command = commands("server")
 
 _ANNOUNCED = {

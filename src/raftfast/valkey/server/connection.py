@@ -42,8 +42,6 @@ from .pubsub_commands import message_of, unsubscribe_all
 from .request_parser import Limits, Parts, Reply, RequestParser
 from .transaction import enqueue
 
-__all__ = ["Connection"]
-
 _logger = logging.getLogger("raftfast.server")
 
 _FLUSH_BYTES = 64 << 10

@@ -20,8 +20,6 @@ from raftfast.version import VERSION
 from . import role_command
 from .command import Client, commands
 
-__all__ = ["COMMANDS", "info_of"]
-
 COMPATIBLE_VERSION = "7.2.4"
 """The version of Redis whose protocol and texts clients can expect."""
 

@@ -25,8 +25,6 @@ from raftfast.valkey.store import check_pattern
 from .command import Client, commands, refuse_if_not_allowed
 from .request_parser import Parts, Reply, gathered
 
-__all__ = ["COMMANDS", "message_of", "unsubscribe_all"]
-
 _NAMES_AT_ONCE = 1000
 _COMPILED_AT_ONCE = 64
 """Bytes of patterns compiled in one step."""

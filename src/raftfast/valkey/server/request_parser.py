@@ -12,8 +12,6 @@ from typing import TypeAlias
 
 from raftfast.valkey.resp import Value, parse_int, pieces_of
 
-__all__ = ["Limits", "Parts", "Reply", "RequestParser", "gathered"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:

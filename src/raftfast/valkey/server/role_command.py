@@ -11,8 +11,6 @@ from raftfast.valkey.resp import Value
 from .cluster_views import endpoint
 from .command import Client, commands
 
-__all__ = ["COMMANDS", "lines", "role_of"]
-
 COMMANDS, command = commands("server")
 
 

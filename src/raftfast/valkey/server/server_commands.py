@@ -13,8 +13,6 @@ from .command import Client, commands
 from .request_parser import Parts, Reply
 from .usage import arguments_of
 
-__all__ = ["COMMANDS"]
-
 COMMANDS, command = commands("server")
 
 

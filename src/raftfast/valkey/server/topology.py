@@ -15,8 +15,6 @@ from raftfast.core.metadata.view import Metadata, one_shard
 from raftfast.node import Node
 from raftfast.records import OpenSlots
 
-__all__ = ["Topology", "as_assigned", "as_one_shard"]
-
 _NONE = OpenSlots()
 
 

@@ -11,8 +11,6 @@ from dataclasses import dataclass, replace
 
 from raftfast.valkey.resp import Members, StatusReply, Value
 
-__all__ = ["arguments_of"]
-
 _MORE = "..."
 
 

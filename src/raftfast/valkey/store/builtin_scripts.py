@@ -25,8 +25,6 @@ from .sets import Set
 from .sorted_sets import SortedSet
 from .table import commands
 
-__all__ = ["SCRIPTS", "digest_of"]
-
 command = commands("scripting")
 log_command = commands("log")
 

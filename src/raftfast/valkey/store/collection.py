@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import ClassVar, Self
 
-__all__ = ["Collection"]
-
 
 class Collection:
     """A value that changes in place, but only within `Keyspace.change`. An empty one is false.

@@ -9,8 +9,6 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-__all__ = ["decode_command", "encode_command", "now_ms", "pack", "verb_of"]
-
 
 def now_ms() -> int:
     """Returns the clock of this process, in milliseconds since 1970. Must never be called when a command is applied."""

@@ -13,22 +13,6 @@ from raftfast.valkey.resp.table import Row
 
 from .keyspace import Keyspace, StoredValue, keys_from_hash
 
-__all__ = [
-    "MAX_KEY_BYTES",
-    "amount_of",
-    "check_keys",
-    "check_pattern",
-    "count_of",
-    "cursor_of",
-    "expiry_from_options",
-    "first_key_with",
-    "options_of",
-    "pick_random",
-    "scan_elements",
-    "seconds_of",
-    "window",
-]
-
 MAX_KEY_BYTES = 16 << 10
 """Longest key in bytes. A pattern is compared at each position of a key, so both must be short."""
 

@@ -14,8 +14,6 @@ from .common import amount_of, cursor_of, pick_random, scan_elements
 from .keyspace import Keyspace
 from .table import commands
 
-__all__ = ["Hash"]
-
 command = commands("hash")
 
 

@@ -27,8 +27,6 @@ from raftfast.valkey.resp.replies import ReplyError
 
 from .collection import Collection
 
-__all__ = ["BUCKETS", "Buckets", "Keyspace", "Over", "StoredValue", "keys_from_hash"]
-
 BUCKETS = 1024
 _MAX_WATCHED_KEYS = 10_000
 _MAX_KEYS_FREED_AT_ONCE = 10_000

@@ -16,8 +16,6 @@ from raftfast.valkey.resp.replies import Value
 from .keyspace import BUCKETS, Keyspace
 from .table import commands
 
-__all__ = ["END", "checksum", "cursor_at", "keys_between"]
-
 END = BUCKETS << 32
 """The cursor behind all keys."""
 

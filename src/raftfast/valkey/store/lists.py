@@ -15,8 +15,6 @@ from .common import amount_of, count_of, first_key_with, options_of, seconds_of,
 from .keyspace import Keyspace
 from .table import commands
 
-__all__ = ["List"]
-
 command = commands("list")
 
 

@@ -14,8 +14,6 @@ from .common import amount_of, count_of, cursor_of, options_of, pick_random, sca
 from .keyspace import Keyspace
 from .table import commands
 
-__all__ = ["Set"]
-
 command = commands("set")
 
 

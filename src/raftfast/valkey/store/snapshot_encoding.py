@@ -26,8 +26,6 @@ from .sets import Set
 from .sorted_sets import SortedSet
 from .streams import Stream
 
-__all__ = ["parse", "pieces"]
-
 _Kept = TypeVar("_Kept")
 _PIECE_BYTES = 256 << 10
 _NUMBER = rb"(0|[1-9][0-9]{0,18})"

@@ -22,8 +22,6 @@ from .common import count_of, cursor_of, first_key_with, scan_elements, window
 from .keyspace import Keyspace
 from .table import commands
 
-__all__ = ["SortedSet"]
-
 command = commands("sorted-set")
 
 _BYTES = struct.Struct(">d")

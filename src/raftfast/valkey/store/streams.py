@@ -17,8 +17,6 @@ from .common import options_of
 from .keyspace import Keyspace, Over
 from .table import commands
 
-__all__ = ["Stream", "arrived", "settled", "with_id"]
-
 Id: TypeAlias = "tuple[int, int]"
 """An entry's id: milliseconds since 1970, and a number that distinguishes entries of the same millisecond."""
 

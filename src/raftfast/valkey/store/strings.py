@@ -10,8 +10,6 @@ from .common import expiry_from_options, options_of
 from .keyspace import Keyspace
 from .table import commands
 
-__all__ = ["MAX_VALUE_BYTES"]
-
 MAX_VALUE_BYTES = 16 << 20
 """Longest value in bytes. A single command carries less (PROTOCOL 1), but APPEND can build a value of this length.
 

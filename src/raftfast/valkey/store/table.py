@@ -18,8 +18,6 @@ from raftfast.valkey.resp.table import Row, find, put
 
 from .keyspace import Keyspace
 
-__all__ = ["COMMANDS", "commands", "execute"]
-
 _Run = TypeVar("_Run", bound=Callable[..., Value])
 
 COMMANDS: dict[bytes, Row] = {}

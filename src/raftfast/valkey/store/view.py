@@ -22,8 +22,6 @@ from .listings import END, checksum, cursor_at, keys_between
 from .streams import with_id
 from .table import COMMANDS, execute
 
-__all__ = ["View"]
-
 _REFUSED = frozenset(("exec", "fence", "flushall", "flushdb", "randomkey", "scriptflush", "scriptload", "watch"))
 """Commands that a view can't run: their result depends on the log, or on all keys."""
 

@@ -14,8 +14,6 @@ from typing import Any
 
 from raftfast.runtime.tasks import start_task
 
-__all__ = ["ConnectionCheck", "drop_broken_connections", "drop_old_connections"]
-
 _CHECK_INTERVAL = 1.0
 """Seconds for which a connection counts as working. A check costs a round trip to the database."""
 

@@ -27,8 +27,6 @@ from raftfast.typed.containers.tables.tables import Tables
 
 from .schedules import Days, Interval
 
-__all__ = ["Periods", "Record", "record_of"]
-
 _TABLE = "periodic"
 """Has a `Record` as JSON for each task, by its name."""
 

@@ -10,8 +10,6 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from raftfast.durations import Duration, checked_seconds
 
-__all__ = ["Days", "Interval", "schedule_of"]
-
 _DAY = 86400
 
 _SECONDS_WITH_FRACTION = re.compile(r"\d\d:?\d\d:?\d\d[.,]\d+")

@@ -17,8 +17,6 @@ from raftfast.typed.containers.tables.job_moves import Turn, names_of
 from raftfast.typed.containers.tables.job_tables import JobTables
 from raftfast.typed.containers.tables.retries import RetryPolicy
 
-__all__ = ["Fetch", "Offer"]
-
 _MAX_TRIAL = 300.0
 """Seconds for which a suspect keeps other ones from its process. A job may never end, or wait for another one."""
 

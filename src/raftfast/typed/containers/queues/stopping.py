@@ -14,8 +14,6 @@ from .endings import excuse_interrupted
 from .queues import Job
 from .workers import Workers
 
-__all__ = ["hand_back"]
-
 _MIN_POLL_SECONDS = 0.001
 _MAX_POLL_SECONDS = 0.02
 

@@ -14,8 +14,6 @@ from itertools import takewhile
 from raftfast.typed.containers.tables.job_moves import LINE_TTL, Names, Turn
 from raftfast.typed.containers.tables.job_tables import JobTables
 
-__all__ = ["Line"]
-
 _JOIN_AFTER = 0.1
 """Seconds for which workers are idle before their process joins the line by a command of its own."""
 

@@ -18,8 +18,6 @@ from raftfast.version import since
 
 from .job_moves import JobMoves, names_of
 
-__all__ = ["FENCES", "USER_WRITES", "Fence", "Row", "checked", "conditions_for", "is_refused", "unfenced"]
-
 Row: TypeAlias = tuple[str, str, int, int, str]
 """The table and the key of a lease. A job adds its token, its attempt and its ticket, and a lock `0, 0, ""`."""
 

@@ -26,8 +26,6 @@ from .ages import POLL_SECONDS, Ages
 from .expiry import in_commands
 from .tables import Tables
 
-__all__ = ["Downtime"]
-
 _TABLE = "wall"
 
 _MARK = "mark"

@@ -13,8 +13,6 @@ from collections.abc import Mapping
 from itertools import filterfalse, islice
 from typing import Any
 
-__all__ = ["HandOver"]
-
 _LOOK_AHEAD = 64
 """Entries that are found at once. To find any, all passed entries must be skipped."""
 

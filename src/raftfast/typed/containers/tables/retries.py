@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-__all__ = ["FIRST", "LAST", "MAX_PAUSE", "PAUSE", "RetryPolicy"]
-
 PAUSE = 1.0
 MAX_PAUSE = 300.0
 """The defaults of `SharedQueue.take`, in seconds."""

@@ -13,8 +13,6 @@ from typing import TypeVar
 from raftfast.errors import Dropped
 from raftfast.runtime.facts import NodeFacts
 
-__all__ = ["WaitingCalls"]
-
 _T = TypeVar("_T")
 
 

@@ -10,8 +10,6 @@ from functools import partial
 from typing import Generic, TypeVar
 from weakref import ref
 
-__all__ = ["WeakValues"]
-
 _V = TypeVar("_V")
 
 

@@ -7,8 +7,6 @@ import os
 import random
 from datetime import date
 
-__all__ = ["is_chance", "is_local", "is_local_call"]
-
 _LOCAL = {
     "time": "time time_ns monotonic monotonic_ns perf_counter perf_counter_ns process_time thread_time",
     "uuid": "uuid1 uuid4 uuid6 uuid7",

@@ -26,8 +26,6 @@ from .local_values import is_chance, is_local, is_local_call
 from .set_order import SetOrder
 from .syntax import definition_of, drop_reports, text_of, unread_in
 
-__all__ = ["Source", "Sources"]
-
 _CONSTANTS = (bool, int, float, str, bytes, Decimal, date, timedelta)
 
 _BUILTIN_METHODS = frozenset(name for kind in (dict, list, set, deque, str, bytes, date) for name in dir(kind))

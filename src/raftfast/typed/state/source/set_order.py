@@ -9,8 +9,6 @@ import ast
 from collections.abc import Callable, Iterator
 from typing import Any, get_args, get_origin
 
-__all__ = ["SetOrder"]
-
 
 class SetOrder:
     """Searches one function. `hint_of` gives the type hint of an argument or a field, and otherwise None."""

@@ -7,8 +7,6 @@ import inspect
 from collections.abc import Container
 from typing import Any
 
-__all__ = ["definition_of", "drop_reports", "text_of", "unread_in"]
-
 _REPORTS = frozenset(
     {"log", "debug", "info", "warning", "error", "exception", "critical", "observe", "inc", "set", "timing", "gauge"}
 )

@@ -12,8 +12,6 @@ from raftfast.valkey.server.cluster_checks import check_state
 from raftfast.valkey.server.cluster_slot_commands import failover_option, parse_node_id, parse_slot, parse_slot_ranges
 from raftfast.valkey.server.command import Client, commands
 
-__all__ = ["COMMANDS"]
-
 _ONE_SHARD = "ERR Every node has all keys, so slots cannot be removed or moved"
 
 COMMANDS, command = commands("cluster")

@@ -14,8 +14,6 @@ from typing import cast
 
 from raftfast.valkey.resp import Encoded, ReplyError, StatusReply, Value, double, encode_reply, read_reply, text
 
-__all__ = ["CompileError", "Interpreter"]
-
 _PROGRAM = Path(__file__).with_name("lua_process.py")
 
 _Call = Callable[[list[bytes]], Value]

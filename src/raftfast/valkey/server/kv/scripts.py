@@ -31,8 +31,6 @@ from raftfast.version import since
 from .interpreter import CompileError, Interpreter
 from .key_commands import as_transaction, propose_and_wait
 
-__all__ = ["COMMANDS", "ScriptRunner", "is_store_command", "needs_lua"]
-
 _MAX_CACHED_SCRIPTS = 1000
 """How many scripts a member remembers that were sent with EVAL."""
 

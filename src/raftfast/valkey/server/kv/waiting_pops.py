@@ -22,8 +22,6 @@ from raftfast.valkey.store import KeyValueStore
 
 from .key_commands import propose_and_wait, read_now, read_or_propose
 
-__all__ = ["run_blocking"]
-
 _NOTHING = (NO_LIST, b"$-1\r\n", b"*-1\r\n", b"_\r\n")
 _EMPTY = KeyValueStore()
 _TYPES = {"list": b"list", "sorted-set": b"zset"}
