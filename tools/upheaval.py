@@ -49,7 +49,7 @@ from raftfast.runtime.storage import CONF_NAME, app_of, inspect
 
 SERVICE = Path(__file__).resolve().parent.parent / "tests" / "processes" / "named_service.py"
 CLIENT = SERVICE.with_name("impatient_client.py")
-COPIED = "is a copy of a node's folder"
+COPIED = "is a copy of a node's data directory"
 IN_USE = "is in use by another process"
 REPLACED = ("was replaced by", "was replaced or forgotten")
 

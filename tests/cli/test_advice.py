@@ -43,7 +43,7 @@ def test_status_of_a_web_server_says_that_it_is_no_bus_port(tmp_path: Path, caps
 @pytest.mark.parametrize(
     ("words", "advice"),
     [
-        ("restore backup --dir {}", "restore the backup into a new or empty folder"),
+        ("restore backup --dir {}", "restore the backup into a new or empty data directory"),
         ("recover --dir {} --i-understand-that-acknowledged-writes-may-be-lost", "stop the node first"),
         ("inspect --repair-tail {}", "stop the node first"),
     ],

@@ -345,7 +345,7 @@ def test_backup_without_a_majority_names_the_dump_of_a_folder(node, cli, monkeyp
         raise NotLinearizable("no leader confirmed the read in time")
 
     monkeypatch.setattr("raftfast.Node.barrier", fail)
-    assert "raftfast dump FOLDER" in cli("backup", "--out", "monday", code=1)
+    assert "raftfast dump DIRECTORY" in cli("backup", "--out", "monday", code=1)
 
 
 class Unstorable(raftfast.StateMachine):

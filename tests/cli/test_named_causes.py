@@ -50,7 +50,7 @@ def test_slow_snapshot_is_named_on_a_client_port(tmp_path, monkeypatch, capsys) 
 
 
 @pytest.mark.parametrize(
-    ("code", "cause"), [(errno.EINVAL, "this file system can't sync a folder"), (errno.EIO, os.strerror(errno.EIO))]
+    ("code", "cause"), [(errno.EINVAL, "this file system can't sync a directory"), (errno.EIO, os.strerror(errno.EIO))]
 )
 def test_failed_sync_of_a_folder_is_named(address, code, cause, monkeypatch, capsys) -> None:
     def fsync(fd: int) -> None:

@@ -47,7 +47,9 @@ def test_member_of_a_second_cluster_is_named_everywhere(tmp_path, monkeypatch, c
         while len(errors()) < 2 and time.monotonic() < deadline:
             time.sleep(0.05)
         assert len(errors()) >= 2
-        assert all("with an empty folder" in text and odd not in text.partition(" than ")[2] for text in errors())
+        assert all(
+            "with an empty data directory" in text and odd not in text.partition(" than ")[2] for text in errors()
+        )
         assert restored.ready
 
         monkeypatch.setenv("RAFTFAST_PEERS", ",".join(peers))

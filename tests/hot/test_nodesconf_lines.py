@@ -444,5 +444,5 @@ def test_a_flag_names_the_release_that_a_folder_needs(nodesconf):
     record = nodesconf.parse_node_line(text)
     assert record.flags == ("myself", "master", "needs-raftfast-0.2")
     assert b" myself,master,needs-raftfast-0.2 " in nodesconf.format_node_line(record)
-    with pytest.raises(ParseError, match=r"^line 1: this folder needs raftfast 0\.9 or newer$"):
+    with pytest.raises(ParseError, match=r"^line 1: this data directory needs raftfast 0\.9 or newer$"):
         nodesconf.parse_node_line(text.replace(b"0.2", b"0.9"))

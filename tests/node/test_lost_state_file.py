@@ -34,7 +34,7 @@ async def test_lone_member_comes_back_from_a_backup(damage: str, tmp_path: Path)
         await store(node)
         await node.save_backup(tmp_path / "backup")
     DAMAGES[damage](*folder.glob("app-*"))
-    with pytest.raises(StorageError, match=r"move the folder away; .* no others, use `raftfast restore`"):
+    with pytest.raises(StorageError, match=r"move the data directory away; .* no others, use `raftfast restore`"):
         await Node(folder).start()
     folder.rename(tmp_path / "old")
     assert run_command(["restore", str(tmp_path / "backup"), "--dir", str(folder)]) == 0
@@ -88,7 +88,7 @@ async def test_member_gets_the_state_from_the_others(tmp_path: Path) -> None:
         await store(nodes[0])
         await nodes[0].close()
         DAMAGES["missing"](*folder.glob("app-*"))
-        with pytest.raises(StorageError, match="move the folder away; then start with an empty folder"):
+        with pytest.raises(StorageError, match="move the data directory away; then start with an empty one"):
             await member(0).start()
         folder.rename(tmp_path / "old")
         async with member(0) as node:

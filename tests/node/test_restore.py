@@ -322,7 +322,7 @@ def test_restore_leaves_the_files_of_a_node_as_they_are(tmp_path, lacks_its_file
     if lacks_its_file:
         (folder / "nodes.conf").unlink()
     before = {path: path.read_bytes() for path in folder.iterdir()}
-    with pytest.raises(StorageError, match="empty folder"):
+    with pytest.raises(StorageError, match="empty data directory"):
         restore(str(backup(tmp_path / "b")), str(folder))
     assert {path: path.read_bytes() for path in folder.iterdir()} == before
 
@@ -572,7 +572,7 @@ def test_restore_says_what_to_do_after_an_interrupted_one(tmp_path):
     arguments = str(backup(tmp_path / "monday")), str(tmp_path / "new")
     restore(*arguments)
     (tmp_path / "new" / "nodes.conf").write_bytes(b"")
-    with pytest.raises(StorageError, match="was interrupted, empty the folder"):
+    with pytest.raises(StorageError, match="was interrupted, empty the data directory"):
         restore(*arguments)
 
 

@@ -1,4 +1,4 @@
-"""A copy of a node's folder is refused, but not the folder itself on a volume that was mounted again.
+"""A copy of a node's data directory is refused, but not the folder itself on a volume that was mounted again.
 
 The second test needs root, a loop device and mkfs.ext4, and is skipped if one of them is missing.
 """
@@ -52,9 +52,9 @@ def test_copied_folder_is_refused_until_its_lock_file_is_removed(tmp_path: Path,
                 assert second.wait_exit(within=PATIENCE) == 1
                 loud = second.problems()
                 assert len(loud) == 1, loud
-                assert f"{copy} is a copy of a node's folder" in loud[0]
+                assert f"{copy} is a copy of a node's data directory" in loud[0]
                 assert f"remove {copy}/raftfast.lock and start again" in loud[0]
-                assert "start in an empty folder" in loud[0]
+                assert "start in an empty data directory" in loud[0]
                 assert (copy / "nodes.conf").read_bytes() == before
             assert node.call("GET", "key") == b"value"
             assert node.stop(within=PATIENCE) == 0

@@ -123,4 +123,4 @@ def test_folder_moved_away_from_a_running_node_is_refused_as_a_copy(tmp_path: Pa
             assert node.stop(within=PATIENCE) == 0
             second.start()
             assert second.wait_exit(within=PATIENCE) == 1
-            assert "is a copy of a node's folder" in second.last_line()
+            assert "is a copy of a node's data directory" in second.last_line()

@@ -81,7 +81,7 @@ def test_member_on_an_old_copy_of_its_folder_says_so_while_that_leader_leads() -
         old.disk = deepcopy(copy)
         old.start()
         world.run(3.0)
-        assert "runs on an old copy of its folder" in waits_for(old.member)
+        assert "runs on an old copy of its data directory" in waits_for(old.member)
     world["a"].member.transfer(world["b"].id, world.now)
     world.until(lambda: is_ready(old.member))
     assert waits_for(old.member) == ""

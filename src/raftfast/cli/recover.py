@@ -46,8 +46,8 @@ def command(directory: Path, understood: bool) -> None:
     _print_plan(directory, plan, "is now a single-node cluster")
     click.echo(f"  copy       {printable(copy)}: the file before the change")
     click.echo(
-        "  next       start this node, then the others with empty folders (add them with CLUSTER MEET if they have no "
-        "peers); never start them with their old folders"
+        "  next       start this node, then the others with empty data directories (add them with CLUSTER MEET if "
+        "they have no peers); never start them with their old ones"
     )
     try:
         refuse_if_copied(str(directory), Disk())

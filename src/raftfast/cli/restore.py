@@ -28,12 +28,12 @@ def command(file: Path, directory: Path) -> None:
     One lost member needs no backup: start it with an empty data directory. A restored node refuses to start while
     a member of the old cluster answers at one of its `peers`.
     """
-    with advice_if_in_use(directory, "restore the backup into a new or empty folder"):
+    with advice_if_in_use(directory, "restore the backup into a new or empty data directory"):
         done = restore(str(file), str(directory))
     click.echo(f"{printable(str(directory))}: restored, state at index {done.index}")
     click.echo(f"  node       {done.node_id}, new")
     click.echo(f"  cluster    {done.cluster_id}, new")
     if done.slots:
         click.echo(f"  slots      {done.slots}")
-    click.echo("  next       stop all old members, start this node, then ALL others with empty folders")
-    click.echo("  but        if the old cluster still runs, empty this folder: one lost member needs no backup")
+    click.echo("  next       stop all old members, start this node, then ALL others with empty data directories")
+    click.echo("  but        if the old cluster still runs, empty this data directory: one lost member needs no backup")

@@ -43,4 +43,4 @@ def make_secret(file: Path) -> None:
     try:
         Disk().fsync_folder(str(file.parent))
     except OSError as error:  # a user may be allowed to write to a folder, but not to open it
-        warn(f"a power cut may lose {file}: its folder can't be synced: {error}")
+        warn(f"a power cut may lose {file}: its directory can't be synced: {error}")

@@ -31,6 +31,6 @@ class Ahead:
         if not self.index:
             return
         if cluster_id != self.cluster_id:
-            raise restored("the folder belongs to another cluster than the state of this process")
+            raise restored("the data directory belongs to another cluster than the state of this process")
         if lineage.contradicts(self.lineage, min(applied, self.index)):
-            raise restored("the folder has another history than the state of this process")
+            raise restored("the data directory has another history than the state of this process")

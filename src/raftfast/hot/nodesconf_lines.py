@@ -284,7 +284,7 @@ def _known_flags(token: bytes) -> tuple[str, ...]:
         if word in _FLAG_WORDS:
             names.add(_FLAG_WORDS[word])
         elif word.startswith(_NEEDS.encode()):
-            raise ParseError(f"this folder needs raftfast {_text(word[len(_NEEDS) :])} or newer")
+            raise ParseError(f"this data directory needs raftfast {_text(word[len(_NEEDS) :])} or newer")
         elif word != b"noflags":
             raise ParseError(f"unknown flag {_shown(word)}")
     if "noaddr" in names:

@@ -72,4 +72,4 @@ async def keep_following(engine: Engine, client: FeedClient, directory: str) -> 
         await prefer_member(engine, client, directory)
 
     await read_again()
-    await repeat("read the note in the folder", read_again, _POLL_SECONDS)
+    await repeat("read the note in the data directory", read_again, _POLL_SECONDS)

@@ -126,7 +126,9 @@ def restore(file: str, directory: str, disk: Disk | None = None) -> Restored:
         identity = Identity(secrets.token_hex(20), secrets.token_hex(20), Address("", 0, 0, "", {"tls-port": "0"}))
 
         def refuse_node(conf: NodesConf) -> None:
-            raise StorageError(f"{directory} is not empty, it has a node: restore the backup into an empty folder")
+            raise StorageError(
+                f"{directory} is not empty, it has a node: restore the backup into an empty data directory"
+            )
 
         storage, _ = Storage.open(directory, disk=disk, check=refuse_node)
         app = None

@@ -22,7 +22,7 @@ async def until_opened(opening: Future[Opened], progress: RestoreProgress) -> Op
     def report() -> None:
         nonlocal timer
         timer = loop.call_later(log_messages.PROGRESS_PAUSE, report)
-        work = "loading the folder"
+        work = "loading the data directory"
         if progress.total:
             work = f"restoring the stored state of {progress.total} bytes: {progress.percent} % read"
         _log.info("not ready for %.0f s: %s", loop.time() - began_at, work)

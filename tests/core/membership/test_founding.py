@@ -230,7 +230,7 @@ def test_new_founding_is_made_if_a_founder_lost_its_folder_before_the_start() ->
     world["c"].start()
     world.until(lambda: is_one(world))
     assert not ids_of(world) & before
-    assert any("a founder has lost its folder" in text for text in world["a"].said)
+    assert any("a founder has lost its data directory" in text for text in world["a"].said)
     assert any("the founding can't be completed: started over as" in text for text in world["b"].said)
 
 
@@ -351,7 +351,9 @@ def test_nodes_found_no_new_cluster_if_one_folder_is_left() -> None:
         world[name].start()
     world.run(20.0)
     assert lengths(world, "ab") == [0, 0]
-    assert waits_for(world["c"].member).startswith("2 of 3 members have lost their folders (a:17000, b:17000): bring")
+    assert waits_for(world["c"].member).startswith(
+        "2 of 3 members have lost their data directories (a:17000, b:17000): bring"
+    )
 
 
 @pytest.mark.medium

@@ -94,7 +94,7 @@ def test_node_that_is_not_ready_logs_the_reason_and_when_it_is_ready_again() -> 
     world["c"].lose()
     world["c"].start()
     world.run(61.0)
-    told = "waiting for a majority: b:17000 (no answer), c:17000 (has lost its folder); 1 of 3 voters respond"
+    told = "waiting for a majority: b:17000 (no answer), c:17000 (has lost its data directory); 1 of 3 voters respond"
     assert lines(a, "not ready for 7 s") == [f"not ready for 7 s: {told}"]
     assert len(lines(a, "not ready for")) == 5
     world.run(180.0)

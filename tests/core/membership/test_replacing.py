@@ -119,7 +119,7 @@ def test_second_process_with_a_name_is_not_added_while_the_first_answers() -> No
     world.run(25.0)
     reported = [text for text in world["a"].said if "two processes have that name" in text]
     assert len(reported) == 1
-    assert reported[0].startswith("c:17000 has come back without its folder, or ")
+    assert reported[0].startswith("c:17000 has come back without its data directory, or ")
     assert f"{second.id} will be added once {world['c'].id} has been silent for " in reported[0]
     assert is_one(world)
     assert ids_of(world) == before

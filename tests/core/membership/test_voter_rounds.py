@@ -74,7 +74,9 @@ def test_status_names_recover_if_one_of_two_voters_has_lost_its_folder() -> None
     kept.start()
     removed.start()
     world.run(5.0)
-    assert "1 of 2 voters respond: bring the folders back, or see `raftfast recover`" in waits_for(leader.member)
+    assert "1 of 2 voters respond: bring the data directories back, or see `raftfast recover`" in waits_for(
+        leader.member
+    )
 
 
 def test_new_leader_promotes_one_learner_in_a_heartbeat_interval() -> None:

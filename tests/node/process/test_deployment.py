@@ -58,7 +58,7 @@ def test_the_variables_of_a_kubernetes_service_are_ignored(service: str, environ
 @pytest.mark.parametrize(
     ("variables", "reason"),
     [
-        ({}, "RAFTFAST_DIR is not set: set it to the node's folder"),
+        ({}, "RAFTFAST_DIR is not set: set it to the node's data directory"),
         ({"PEER": "a:1"}, "RAFTFAST_PEER is not a setting: did you mean RAFTFAST_PEERS?"),
         ({"PEERS": ""}, "RAFTFAST_PEERS must be a comma-separated list, not ''"),
         ({"PORT": "7000x"}, "RAFTFAST_PORT must be a whole number, not '7000x'"),

@@ -85,14 +85,14 @@ def test_append_before_the_first_state_is_refused(tmp_path):
 
 
 def test_missing_parent_folder_is_not_created(tmp_path):
-    with pytest.raises(StorageError, match="the folder above it does not exist"):
+    with pytest.raises(StorageError, match="the directory above it does not exist"):
         Storage.open(tmp_path / "a" / "b")
     assert list(tmp_path.iterdir()) == []
 
 
 def test_file_instead_of_a_folder_and_the_reverse_are_refused(tmp_path):
     (tmp_path / "plain").write_text("x")
-    with pytest.raises(StorageError, match="is not a folder"):
+    with pytest.raises(StorageError, match="is not a directory"):
         Storage.open(tmp_path / "plain")
     (tmp_path / "d").mkdir()
     (tmp_path / "d" / "nodes.conf").mkdir()
@@ -966,7 +966,7 @@ def test_folder_that_needs_a_later_release_is_refused_unchanged(tmp_path):
     text = path.read_bytes()
     assert text.count(b"needs-raftfast-0.2") == 1
     path.write_bytes(later := text.replace(b"needs-raftfast-0.2", b"needs-raftfast-0.9"))
-    with pytest.raises(StorageError, match=r"line 1: this folder needs raftfast 0\.9 or newer"):
+    with pytest.raises(StorageError, match=r"line 1: this data directory needs raftfast 0\.9 or newer"):
         Storage.open(tmp_path, disk=QuickDisk())
     assert path.read_bytes() == later
 

@@ -236,7 +236,7 @@ def test_nothing_is_shortened_if_the_folder_was_gone_at_its_sync(storage, disk, 
 
 def test_log_stays_whole_if_the_folder_is_removed_during_a_rewrite(storage, disk) -> None:
     disk.fsync = lambda fd: shutil.rmtree(storage.directory)
-    with pytest.raises(StorageError, match="the folder was removed"):
+    with pytest.raises(StorageError, match="the data directory was removed"):
         storage.rewrite(state_of(1, 1), 1)
     wait_until_freed()
     check_file(storage)

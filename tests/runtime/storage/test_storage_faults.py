@@ -406,7 +406,7 @@ def test_rewrite_changes_no_file_of_a_node_that_has_taken_the_removed_folder(tmp
     shutil.rmtree(folder)
     other = base(folder, QuickDisk(), vote_behind=False)
     before = {path: path.read_bytes() for path in folder.iterdir()}
-    with pytest.raises(StorageError, match="the folder was removed"):
+    with pytest.raises(StorageError, match="the data directory was removed"):
         storage.rewrite(state_of(2, 2), 2)
     with pytest.raises(StorageError, match="is in use by another process"):
         storage.append(NEW_VOTE, 3, 3, [line(3, "d")])

@@ -27,7 +27,7 @@ def refusal_of_join(join: NodeJoin, live_voters: Iterable[ClusterMember], replac
     name = nodesconf.parse_address(join.address).name
     for voter in live_voters if name else ():
         if voter.name == name:
-            why = f"{name} has come back without its folder, or two processes have that name"
+            why = f"{name} has come back without its data directory, or two processes have that name"
             return f"{why}: {join.node_id} will be added once {voter.id} has been silent for {replace_after:g} s"
     return ""
 

@@ -105,6 +105,6 @@ class Rivals:
         context = self._context
         return (
             f"this node ({context.name or context.node_id}) is in another cluster than {', '.join(others)}: if the "
-            "other cluster has the right data, start this node with an empty folder; otherwise do that with the other "
-            "cluster's members, or remove them from `peers`"
+            "other cluster has the right data, start this node with an empty data directory; otherwise do that with "
+            "the other cluster's members, or remove them from `peers`"
         )

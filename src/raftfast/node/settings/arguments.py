@@ -185,7 +185,9 @@ def checked_mode(mode: str, directory: object, names: PeerNames) -> str:
     if checked_text("mode", mode) not in ("member", "client", "auto"):
         raise ConfigError(f'mode must be "member", "client" or "auto", not {mode!r}')
     if mode == "client" and not names.listed and directory is None:
-        raise ConfigError("a client needs `peers`: the addresses of the members, or the folder of one on this machine")
+        raise ConfigError(
+            "a client needs `peers`: the addresses of the members, or the data directory of one on this machine"
+        )
     if mode != "client" and directory is None:
         raise TypeError('a node needs a directory, unless it has mode="client"')
     return mode

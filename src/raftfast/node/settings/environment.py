@@ -122,7 +122,7 @@ def with_environment(directory: str | os.PathLike[str] | None, options: NodeOpti
     settings = {name: found.pop(name) for name in SETTINGS if name in found}
     folder = found.pop("dir", None)
     if directory is None and folder is None and options.get("mode", found.get("mode")) != "client":
-        raise ConfigError(f"{_PREFIX}DIR is not set: set it to the node's folder")
+        raise ConfigError(f"{_PREFIX}DIR is not set: set it to the node's data directory")
     if directory is None and folder is not None and folder != parse_text(folder):
         _log.warning("%sDIR is taken as it is written, with its blanks, quotes or #: %r", _PREFIX, folder)
     config = options.get("config")

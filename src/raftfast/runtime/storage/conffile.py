@@ -84,8 +84,8 @@ def refusal_of(conf: NodesConf) -> str:
     if "currentTerm" not in conf.vars:
         if "currentEpoch" in conf.vars:
             return (
-                "it belongs to a gossip cluster and can't be converted: start in an empty folder (or move the file "
-                "away) and add the new node to the Raft cluster with CLUSTER MEET"
+                "it belongs to a gossip cluster and can't be converted: start in an empty data directory (or move "
+                "the file away) and add the new node to the Raft cluster with CLUSTER MEET"
             )
         return "currentTerm is missing, so term and vote are unknown"
     last_applied = int(conf.vars.get("lastApplied", 0))
