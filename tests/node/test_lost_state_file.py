@@ -13,6 +13,7 @@ from raftfast import Config, Node, State, StorageError, command
 from raftfast.cli import run as run_command
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.runtime import storage
+from raftfast.runtime.divergence.comparison import Comparison, Pace
 from raftfast.runtime.storage import Disk
 
 DAMAGES: dict[str, Callable[[Path], object]] = {
@@ -69,6 +70,26 @@ async def test_log_that_is_lost_before_the_first_snapshot_is_noticed(
 
 async def test_folder_of_a_start_that_stored_nothing_is_new(tmp_path: Path) -> None:
     storage.Storage.open(tmp_path, claims=True)[0].close()
+    async with Node(tmp_path, state=Seats()) as node:
+        await node.state.sell()
+        assert node.state.sold == 1
+
+
+async def test_folder_of_a_slow_start_that_failed_is_new(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ticks: asyncio.Queue[None] = asyncio.Queue()
+
+    async def fail_after_ticks(*args: object, **options: object) -> None:
+        for _ in range(3):
+            await ticks.get()
+        raise OSError(errno.EADDRINUSE, "the port is in use")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("raftfast.node.divergence.PACE", Pace(tick=0.01))
+        patch.setattr(Comparison, "tick", lambda self: ticks.put_nowait(None))
+        patch.setattr("raftfast.node.run.listen", fail_after_ticks)
+        with pytest.raises(OSError, match="the port is in use"):
+            await Node(tmp_path, state=Seats()).start()
+    assert [file.name for file in tmp_path.iterdir()] == ["raftfast.lock"]
     async with Node(tmp_path, state=Seats()) as node:
         await node.state.sell()
         assert node.state.sold == 1

@@ -32,7 +32,8 @@ def watch_member(engine: Engine, modules: Modules, code: Code, directory: str) -
     engine.differing = comparison.differing
 
     async def tick() -> None:
-        watch.tick()
+        if engine.driver.storage.state_bytes:  # a record without `nodes.conf` would look like a lost log
+            watch.tick()
         comparison.tick()
 
     repeat_until(engine.closing, "compare the states", tick, PACE.tick, engine.log)
