@@ -41,7 +41,7 @@ class Description(NamedTuple):
 
 
 def attempt(function: Callable[..., object], /, *args: Any, **kwargs: Any) -> bool:
-    """Runs code of a record's class after reading. Returns False if it raises: a check can't refuse what is stored."""
+    """Tries a constructor that may take other values than it stores. Returns False if it raises, as it then may."""
     try:
         function(*args, **kwargs)
     except (MemoryError, RecursionError):

@@ -18,7 +18,7 @@ from .describing import BASES, SCALARS, Factory, base_of
 from .encoding import form_of
 from .library_types import SECRET
 from .outlines import attributes_of, outline_of, part_of, possible
-from .records import RecordShape
+from .records import RecordShape, run_or_warn
 from .shapes import ABSENT, DictLike, Malformed, Unreadable, shown
 from .walk_kinds import Kind
 
@@ -239,7 +239,7 @@ class DetailReader:
         """Runs the code that gives a record its attributes, and undoes what that does to the fields."""
         shape: Any = self._classes.record_of(type(record))
         undo = [self._undoing(each) for each in self._classes.reachable(record)]
-        shape.derive(record, shape.adapter.values(record))
+        run_or_warn(shape.name, shape.adapter.derive, record, shape.adapter.values(record))
         for step in filter(None, undo):
             step()
 
