@@ -7,7 +7,9 @@ import json
 import re
 import threading
 import time
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -286,23 +288,65 @@ async def test_last_snapshot_has_all_answered_calls(shops, tmp_path, monkeypatch
         assert vars(state)["balance"] - paid in (0, 99, 100)  # one call may have got no answer
 
 
-@pytest.mark.usefixtures("never_quiet")
-@pytest.mark.parametrize("is_called", [False, True])
-async def test_slow_stop_is_graceful_unless_a_client_answers_a_call(shops, tmp_path, monkeypatch, is_called) -> None:
+@asynccontextmanager
+async def slow_stop(members: list[Node[Any]]) -> AsyncIterator[None]:
+    """Closes members whose last snapshots take as long as the body."""
     write = Compaction._write_state
-    is_writing, may_end = threading.Event(), threading.Event()
-    async with site(tmp_path, 1, settings={"node_timeout": 1.0}, each=lambda: {"state": shops["first"]()}) as made:
+    writers, may_end = [], threading.Event()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Compaction, "_write_state", lambda *it: writers.append(0) or (may_end.wait() and write(*it)))
+        closing = asyncio.gather(*(member.close() for member in members))
+        try:
+            await until(lambda: len(writers) >= len(members))
+            yield
+        finally:
+            may_end.set()
+            await closing
+
+
+def has_stopped(folder: Path) -> bool:
+    return json.loads((folder / "raftfast.code").read_text())["has_stopped"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("size", [1])
+async def test_slow_stop_of_all_members_with_a_busy_client_needs_no_operator(shops, tmp_path, size: int) -> None:
+    async with site(tmp_path, size, settings={"node_timeout": 0.5}, each=lambda: {"state": shops["first"]()}) as made:
         client = await made.client(state=shops["first"]())
         await client.state.pay(100)
-        monkeypatch.setattr(
-            Compaction, "_write_state", lambda *args: is_writing.set() or (may_end.wait(PATIENCE) and write(*args))
-        )
-        closing = asyncio.create_task(made.members[0].close())
-        await until(is_writing.is_set)
-        await (client.state.pay(100) if is_called else asyncio.sleep(0.6))
-        may_end.set()
-        await closing
-        assert json.loads((tmp_path / "server-0" / "raftfast.code").read_text())["has_stopped"] is not is_called
+        async with slow_stop(made.members):
+            with pytest.raises((TimeoutError, RaftError)):
+                await asyncio.wait_for(client.state.pay(100), 1.3)
+        await client.abort()
+        members = await asyncio.gather(*(made.server(at, state=shops["changed"]()) for at in range(size)))
+        assert {member.state.balance for member in members} <= {100, 199}  # the second call has got no answer
+
+
+@pytest.mark.usefixtures("never_quiet")
+async def test_stop_in_a_long_pause_stores_the_calls_that_a_client_has_answered(shops, tmp_path) -> None:
+    async with site(tmp_path, 1, settings={"node_timeout": 0.5}, each=lambda: {"state": shops["first"]()}) as made:
+        client = await made.client(state=shops["first"]())
+        await client.state.pay(100)
+        inner = made.members[0]._member()
+        inner.begin_pause(inner.now)
+        await client.state.pay(100)
+        asyncio.get_running_loop().call_later(0.5, lambda: inner.end_pause(inner.now))
+        await made.members[0].close()
+        assert (await made.server(0, state=shops["changed"]())).state.balance == 200
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("is_called", [False, True])
+async def test_slow_stop_of_a_lone_worker_is_graceful_unless_a_call_is_answered(shops, tmp_path, is_called) -> None:
+    settings = {"node_timeout": 0.5}
+    async with site(tmp_path, 1, settings=settings, each=lambda: {"state": shops["first"](), "mode": "auto"}) as made:
+        client = await made.client(state=shops["first"]())
+        await client.state.pay(100)
+        async with slow_stop(made.members):
+            await (client.state.pay(100) if is_called else asyncio.sleep(1.1))
+        assert has_stopped(tmp_path / "server-0") is not is_called
         with pytest.raises(StorageError, match="calls of pay") if is_called else nullcontext():
             assert (await made.server(0, state=shops["changed"]())).state.balance == 100
 

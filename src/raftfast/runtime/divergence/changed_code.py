@@ -29,6 +29,9 @@ from .interfaces import Change, Code, Files
 _QUIET_BYTES_PER_SECOND = 10_000
 """How much a lone node writes on average, at most, to store its state when it is quiet."""
 
+_HELD_TIMEOUTS = 2
+"""Node timeouts for which clients can wait for entries, and still have their calls answered in time."""
+
 
 class CodeRecord(NamedTuple):
     """The stored record of the commands with which a member has applied its log."""
@@ -170,38 +173,45 @@ class CodeWatch:
             while self._is_writing and not self._member.closed:
                 yield
 
-    def _finish_answers(self) -> Procedure[None]:
-        """Lets the last snapshot have this member's open calls, and all that its clients answer.
-
-        Clients wait for half a node timeout at most, so that a large state costs them no call.
-        """
+    def _finish_answers(self, is_service_ending: bool) -> Procedure[None]:
+        """Lets the last snapshot have this member's open calls, and all that its clients answer."""
         driver = self._driver
         member = self._member
         raft = member.raft
         if not self._code.text or raft.doubt:
             return
-        deadline = self._held_until = driver.world.clock() + member.config.node_timeout / 2
-        driver.feeds.send_to_all(driver.world.clock())
-        driver.feeds.hold(deadline)
+        now, timeout = driver.world.clock(), member.config.node_timeout
+        self._held_until = math.inf if is_service_ending else now + _HELD_TIMEOUTS * timeout
+        driver.feeds.send_to_all(now)
+        driver.feeds.hold(self._held_until)
         sent = raft.commit_index
         calls = list(member.proposals.pending)
-        while driver.world.clock() < deadline and not member.closed:
-            if raft.last_applied >= sent and not (serves_calls(member) and any(call.is_open for call in calls)):
+        while raft.last_applied < sent or (serves_calls(member) and any(call.is_open for call in calls)):
+            is_behind = raft.last_applied < raft.commit_index  # as in the pause of an earlier snapshot
+            patience = max(timeout / 2, member.config.shutdown_timeout if is_behind else 0)
+            if member.closed or raft.doubt or driver.world.clock() >= now + patience:
                 return
             yield
 
-    def store(self) -> Procedure[None]:
-        """Does `procedures.end`. The member may go on answering calls."""
+    def store(self, *, is_service_ending: bool = False) -> Procedure[None]:
+        """Does `procedures.end`. The member may go on answering calls.
+
+        A slow snapshot costs its clients no call, unless `is_service_ending`: the restart would cost them anyway.
+        """
         raft = self._member.raft
         if not self._driver.compaction.is_over:
-            yield from self._finish_answers()
-            index = max(raft.last_applied, min(self._killed_at, raft.log.last_index))
+            sent = raft.commit_index  # the clients may answer up to here
+            yield from self._finish_answers(is_service_ending)
+            index = max(sent, raft.last_applied, min(self._killed_at, raft.log.last_index))
             self._answered = (index, self._own_answers(), self._member.proposals.pending.answered_at)
         yield from procedures.end(self._driver)
 
-    def end(self) -> Procedure[None]:
-        """Does `store`, and records whether the stop is graceful. The caller must stop the driver at once."""
-        yield from self.store()
+    def end(self, *, has_heir: bool) -> Procedure[None]:
+        """Does `store`, and records whether the stop is graceful. The caller must stop the driver at once.
+
+        `has_heir` tells whether a client may take the folder over.
+        """
+        yield from self.store(is_service_ending=not has_heir and len(self._member.raft.voters) == 1)
         self._is_ending = True
         yield from self.record()
 
