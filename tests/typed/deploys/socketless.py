@@ -185,6 +185,8 @@ class ListNode(Shared[Any]):
                 assert all(FIELDS_SET not in each for each in node._router.lacked_fields().values()), "a futile repair"
                 node.install(first.snapshot())
                 node._store()
+            elif node._router.compares_fields_set():  # an old loss must not excuse a later difference
+                node._has_lost_fields_set = first._has_lost_fields_set
 
     async def compact(self) -> None:
         self._store()
