@@ -199,8 +199,6 @@ class Release:
         """Returns whether a type has this value. A field that this release lacks must have its default in `writer`."""
         if isinstance(value, Record):
             name = value.kind
-            if self.libraries[name] == "TypedDict" and value.fields.keys() - self.records[name].keys():
-                return False  # it can't tell a field at its default from a key that ends with the same mark
             return name in kind and self.holds_fields(value.fields, self.records[name], writer[name], writer)
         if isinstance(value, Choice):
             return value.kind in kind and value.name in self.choices[value.kind]

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from .changes import is_tagged
-from .schema import KEYS, Release, Value, completed, is_same
+from .schema import KEYS, Record, Release, Value, completed, is_same
 from .service import Service
 
 
@@ -19,7 +19,18 @@ class Written(NamedTuple):
     writer: Release
 
     def is_known_to(self, release: Release, name: str) -> bool:
-        return release.holds(self.value, release.shared[name].type, self.writer.records)
+        is_held = release.holds(self.value, release.shared[name].type, self.writer.records)
+        return is_held and not _has_unknown_key(self.value, release)
+
+
+def _has_unknown_key(value: Value, reader: Release) -> bool:
+    """A `TypedDict` refuses a field that it lacks even at its default, because a key may end with that mark too."""
+    if isinstance(value, Record):
+        if reader.libraries[value.kind] == "TypedDict" and value.fields.keys() - reader.records[value.kind].keys():
+            return True
+        value = value.fields
+    items = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else ()
+    return any(_has_unknown_key(each, reader) for each in items)
 
 
 @dataclass
