@@ -1,4 +1,4 @@
-"""A copy of a node's data directory is refused, but not the folder itself on a volume that was mounted again.
+"""A copy of a node's data directory is refused, but not the directory itself on a volume that was mounted again.
 
 The second test needs root, a loop device and mkfs.ext4, and is skipped if one of them is missing.
 """
