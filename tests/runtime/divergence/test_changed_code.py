@@ -310,7 +310,7 @@ def has_stopped(folder: Path) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("never_quiet")
-@pytest.mark.parametrize("size", [1])
+@pytest.mark.parametrize("size", [1, 3])
 async def test_slow_stop_of_all_members_with_a_busy_client_needs_no_operator(shops, tmp_path, size: int) -> None:
     async with site(tmp_path, size, settings={"node_timeout": 0.5}, each=lambda: {"state": shops["first"]()}) as made:
         client = await made.client(state=shops["first"]())
@@ -334,6 +334,17 @@ async def test_stop_in_a_long_pause_stores_the_calls_that_a_client_has_answered(
         asyncio.get_running_loop().call_later(0.5, lambda: inner.end_pause(inner.now))
         await made.members[0].close()
         assert (await made.server(0, state=shops["changed"]())).state.balance == 200
+
+
+@pytest.mark.usefixtures("never_quiet")
+async def test_client_of_a_member_that_stops_slowly_goes_to_another_one(shops, tmp_path) -> None:
+    async with site(tmp_path, 3, each=lambda: {"state": shops["first"]()}) as made:
+        client = await made.client(state=shops["first"]())
+        await client.state.pay(100)
+        member = made.member_of(client)
+        async with slow_stop([member]):
+            await client.state.pay(100)
+        assert has_stopped(tmp_path / f"server-{made.members.index(member)}")
 
 
 @pytest.mark.slow

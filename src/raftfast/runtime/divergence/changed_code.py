@@ -196,7 +196,8 @@ class CodeWatch:
     def store(self, *, is_service_ending: bool = False) -> Procedure[None]:
         """Does `procedures.end`. The member may go on answering calls.
 
-        A slow snapshot costs its clients no call, unless `is_service_ending`: the restart would cost them anyway.
+        Its clients look for another member. If they find none, a slow snapshot costs them no call, unless
+        `is_service_ending`: then they would lose those calls to the restart anyway.
         """
         raft = self._member.raft
         if not self._driver.compaction.is_over:
@@ -211,7 +212,7 @@ class CodeWatch:
 
         `has_heir` tells whether a client may take the folder over.
         """
-        yield from self.store(is_service_ending=not has_heir and len(self._member.raft.voters) == 1)
+        yield from self.store(is_service_ending=not has_heir or len(self._member.raft.voters) > 1)
         self._is_ending = True
         yield from self.record()
 
