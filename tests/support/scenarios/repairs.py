@@ -154,7 +154,7 @@ class _Node(SimulatedNode):
         self._comparison.tick()
 
     def _stop_gracefully(self, down: float) -> Procedure[None]:
-        yield from self._watch.end()
+        yield from self._watch.end(has_heir=False)
         self.stop()
         self.simulation.restart_later(self, down)
 
