@@ -5,7 +5,9 @@ A worker starts its thread at once, because later the process may have reached i
 
 from __future__ import annotations
 
+import contextvars
 import queue
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -39,7 +41,9 @@ class DaemonWorker(Executor):
         self._guard = threading.Lock()
         self._is_shut_down = False
         alive = weakref.ref(self, self._jobs.put)
-        self._thread = threading.Thread(target=_serve, args=[self._jobs, alive], name=name, daemon=True)
+        # From Python 3.14 on, a thread may otherwise inherit the `timeout` of the node's start.
+        empty: dict[str, Any] = {"context": contextvars.Context()} if sys.version_info >= (3, 14) else {}
+        self._thread = threading.Thread(target=_serve, args=[self._jobs, alive], name=name, daemon=True, **empty)
         self._thread.start()
 
     def submit(self, work: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_R]:
