@@ -7,8 +7,6 @@ from datetime import timedelta
 from numbers import Real
 from typing import TypeAlias
 
-__all__ = ["Duration", "checked_seconds", "checked_timeout"]
-
 Duration: TypeAlias = float | timedelta
 """A number of seconds, or a `timedelta`."""
 

@@ -11,46 +11,6 @@ import enum
 from dataclasses import dataclass, fields
 from typing import TypeVar, dataclass_transform
 
-__all__ = [
-    "ENTRY_TYPES",
-    "MAX_ENTRY_BYTES",
-    "RAW_TYPES",
-    "AddMe",
-    "AppendEntries",
-    "AppendEntriesAck",
-    "FailoverPaused",
-    "FailoverPrepare",
-    "ForgetVoter",
-    "Hello",
-    "Hi",
-    "InstallSnapshot",
-    "Meet",
-    "MeetRejected",
-    "Message",
-    "Module",
-    "PreVote",
-    "PreVoteRequest",
-    "Propose",
-    "Publish",
-    "ReadIndex",
-    "ReadIndexNo",
-    "ReadIndexOk",
-    "Reject",
-    "Removed",
-    "ReplOffsets",
-    "Role",
-    "SnapshotAck",
-    "SnapshotPiece",
-    "TimeoutNow",
-    "TransferLeader",
-    "Unchanged",
-    "Unknown",
-    "Vote",
-    "VoteRequest",
-    "Welcome",
-    "describe",
-]
-
 DIAL_TIMED_OUT = "no connection in time"
 """The reason of a dial that ran out of time. The next dial gets more (PROTOCOL 1.1)."""
 

@@ -11,18 +11,6 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from typing import NamedTuple
 
-__all__ = [
-    "SLOTS",
-    "Address",
-    "AppFile",
-    "HardState",
-    "NodeRecord",
-    "NodesConf",
-    "OpenSlots",
-    "StoredState",
-    "is_loopback",
-]
-
 SLOTS = 16384
 """Number of hash slots of a cluster. Slots are numbered 0 to SLOTS - 1."""
 

@@ -9,17 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-__all__ = [
-    "FALSE_WORDS",
-    "parse_bool",
-    "parse_duration",
-    "parse_float",
-    "parse_int",
-    "parse_list",
-    "parse_size",
-    "parse_text",
-]
-
 _COMMENT = re.compile(r"(?<!\S)#.*")
 _QUOTES = "\"'"
 _QUOTED = re.compile(r"""\s*(["'])(.*?)\1\s*(#.*)?""", re.DOTALL)

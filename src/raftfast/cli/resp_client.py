@@ -11,8 +11,6 @@ from ssl import SSLContext
 
 from raftfast.valkey.resp import ReplyError, StatusReply, Value, encode_reply, read_reply
 
-__all__ = ["ReplyError", "RespClient", "encode_command"]
-
 Argument = str | bytes | int
 
 
