@@ -10,7 +10,7 @@ from pathlib import Path
 from load_warnings import without_load_warnings
 from raftfast.cli.node_process import HOST, NodeProcess, ProcessFailed, poll
 from raftfast.cli.resp_client import Argument, RespClient
-from raftfast.valkey.resp import Value
+from raftfast.valkey.resp.replies import Value
 
 __all__ = ["ServedNode"]
 

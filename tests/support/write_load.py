@@ -12,7 +12,7 @@ from contextlib import suppress
 from types import TracebackType
 
 from raftfast.cli.resp_client import RespClient
-from raftfast.valkey.resp import Value
+from raftfast.valkey.resp.replies import Value
 
 __all__ = ["Load", "missing", "write_batch"]
 

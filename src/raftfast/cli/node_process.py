@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-from raftfast.valkey.resp import ReplyError
+from raftfast.valkey.resp.replies import ReplyError
 
 HOST = "127.0.0.1"
 _PAUSE = 0.02

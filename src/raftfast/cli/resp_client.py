@@ -9,7 +9,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from ssl import SSLContext
 
-from raftfast.valkey.resp import ReplyError, StatusReply, Value, encode_reply, read_reply
+from raftfast.valkey.resp.replies import ReplyError, StatusReply, Value, encode_reply, read_reply
 
 Argument = str | bytes | int
 

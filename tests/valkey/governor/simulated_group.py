@@ -21,7 +21,7 @@ from raftfast.typed.state.state import Command
 from raftfast.valkey.governor import Governor, Group
 from raftfast.valkey.governor.orders import Order
 from raftfast.valkey.governor.reports import ServerInfo
-from raftfast.valkey.resp import ReplyError
+from raftfast.valkey.resp.replies import ReplyError
 
 TICK = 0.05
 

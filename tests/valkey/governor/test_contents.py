@@ -12,7 +12,7 @@ from real_group import HOST, Process, documented_user, server_binary, until
 
 from raftfast.cli.node_process import unused_ports
 from raftfast.valkey.governor import ServerConnection, contents
-from raftfast.valkey.resp import ReplyError
+from raftfast.valkey.resp.replies import ReplyError
 
 pytestmark = pytest.mark.processes
 

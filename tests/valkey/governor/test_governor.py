@@ -19,7 +19,7 @@ from raftfast.valkey.governor import Group, ServerConnection
 from raftfast.valkey.governor.keeper import Keeper
 from raftfast.valkey.governor.orders import Order
 from raftfast.valkey.governor.reports import ServerInfo
-from raftfast.valkey.resp import ReplyError
+from raftfast.valkey.resp.replies import ReplyError
 
 
 class FakeServer:

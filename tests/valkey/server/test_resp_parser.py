@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftfast.valkey.resp import Encoded, Members, Push, ReplyError, Text, encode_reply, parse_int, pieces_of
+from raftfast.valkey.resp.numbers import parse_int
+from raftfast.valkey.resp.replies import Encoded, Members, Push, ReplyError, Text, encode_reply, pieces_of
 from raftfast.valkey.server.request_parser import Limits, RequestParser
 
 

@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from raftfast.core.metadata.keyslot import key_slot
 from raftfast.errors import RaftError, SnapshotError
-from raftfast.valkey.resp import Value
+from raftfast.valkey.resp.replies import Value
 from raftfast.valkey.store import (
     COMMANDS,
     KeyValueStore,

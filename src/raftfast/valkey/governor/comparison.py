@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from contextlib import closing
 
 from raftfast.node import Node
-from raftfast.valkey.resp import ReplyError
+from raftfast.valkey.resp.replies import ReplyError
 
 from .connection import ServerConnection
 from .contents import find_difference

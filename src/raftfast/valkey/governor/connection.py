@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from ssl import SSLContext, SSLError
 
-from raftfast.valkey.resp import ReplyError, encode_reply
+from raftfast.valkey.resp.replies import ReplyError, encode_reply
 
 from .orders import Order
 from .reports import MAX_LAG, ServerInfo

@@ -7,7 +7,7 @@ import re
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
-from raftfast.valkey.resp import ReplyError
+from raftfast.valkey.resp.replies import ReplyError
 
 from .connection import ServerConnection
 

@@ -6,7 +6,7 @@ import logging
 from ssl import SSLError
 
 from raftfast.node import Node
-from raftfast.valkey.resp import ReplyError
+from raftfast.valkey.resp.replies import ReplyError
 
 from .connection import ServerConnection
 from .group import Group

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftfast.errors import RaftError
-from raftfast.valkey.resp import NO_LIST, OK, ReplyError, StatusReply, Text, Value, text
+from raftfast.valkey.resp.replies import NO_LIST, OK, ReplyError, StatusReply, Text, Value, text
 from raftfast.valkey.server.command import Client, ClientCommand, commands
 from raftfast.valkey.server.info import info_of
 

@@ -12,7 +12,8 @@ import secrets
 from pathlib import Path
 
 from raftfast.runtime.storage.disk import Disk
-from raftfast.valkey.resp import OK, Members, ReplyError, Value, integer, text
+from raftfast.valkey.resp.numbers import integer
+from raftfast.valkey.resp.replies import OK, Members, ReplyError, Value, text
 
 from .command import CATEGORIES, Client, commands
 from .users import AclError, User, Users, check_name

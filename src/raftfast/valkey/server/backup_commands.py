@@ -11,7 +11,8 @@ import secrets
 from dataclasses import dataclass
 
 from raftfast.node.backup import Backup
-from raftfast.valkey.resp import OK, ReplyError, Value, integer
+from raftfast.valkey.resp.numbers import integer
+from raftfast.valkey.resp.replies import OK, ReplyError, Value
 
 from .command import Client, PortState, commands
 

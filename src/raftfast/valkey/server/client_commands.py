@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 
-from raftfast.valkey.resp import OK, ReplyError, StatusReply, Text, Value, integer, parse_int, text
+from raftfast.valkey.resp.numbers import integer, parse_int
+from raftfast.valkey.resp.replies import OK, ReplyError, StatusReply, Text, Value, text
 
 from .command import Client, commands
 from .info import COMPATIBLE_VERSION

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from raftfast.errors import Rejected
-from raftfast.valkey.resp import ReplyError
+from raftfast.valkey.resp.replies import ReplyError
 
 from .command import Client
 

@@ -11,7 +11,8 @@ import ipaddress
 from raftfast.config import BUS_PORT_OFFSET
 from raftfast.core.metadata.keyslot import key_slot
 from raftfast.records import SLOTS
-from raftfast.valkey.resp import OK, ReplyError, Value, integer, text
+from raftfast.valkey.resp.numbers import integer
+from raftfast.valkey.resp.replies import OK, ReplyError, Value, text
 
 from .cluster_checks import checked_change
 from .cluster_slot_commands import parse_node_id

@@ -8,7 +8,8 @@ by their own rules (NODESCONF 3.3).
 from __future__ import annotations
 
 from raftfast.records import SLOTS
-from raftfast.valkey.resp import OK, ReplyError, Value, integer, text
+from raftfast.valkey.resp.numbers import integer
+from raftfast.valkey.resp.replies import OK, ReplyError, Value, text
 
 from .cluster_checks import check_state, checked_change
 from .command import Client, commands

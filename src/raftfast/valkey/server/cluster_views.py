@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from raftfast.core.metadata.members import ClusterMember, member_of
 from raftfast.records import Address, NodeRecord, is_loopback
-from raftfast.valkey.resp import Encoded, ReplyError, Text, Value, encode_reply, text
+from raftfast.valkey.resp.replies import Encoded, ReplyError, Text, Value, encode_reply, text
 
 from .command import Client, commands
 from .request_parser import Parts, Reply

@@ -10,7 +10,8 @@ from raftfast.errors import ConfigError
 from raftfast.node.settings.arguments import checked_label, labels_of
 from raftfast.records import Address
 from raftfast.runtime.patterns import glob
-from raftfast.valkey.resp import OK, ReplyError, Value, parse_int, text
+from raftfast.valkey.resp.numbers import parse_int
+from raftfast.valkey.resp.replies import OK, ReplyError, Value, text
 from raftfast.valkey.store import check_pattern
 
 from .acl_commands import replace_file

@@ -23,7 +23,8 @@ from typing import Any, cast
 from raftfast.errors import Busy
 from raftfast.runtime.pubsub import Delivery
 from raftfast.runtime.tasks import start_task
-from raftfast.valkey.resp import ReplyError, Row, encode_reply, find
+from raftfast.valkey.resp.replies import ReplyError, encode_reply
+from raftfast.valkey.resp.table import Row, find
 from raftfast.valkey.store import Over
 
 from .command import (

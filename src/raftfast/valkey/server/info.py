@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from raftfast.runtime.pubsub import CHANNELS, PATTERNS, SHARD_CHANNELS
-from raftfast.valkey.resp import Text, Value, text
+from raftfast.valkey.resp.replies import Text, Value, text
 from raftfast.version import VERSION
 
 from . import role_command

@@ -19,7 +19,8 @@ from raftfast.runtime.pubsub import (
     Matcher,
     new_message,
 )
-from raftfast.valkey.resp import Encoded, Key, Push, ReplyError, Value, encode_reply
+from raftfast.valkey.resp.replies import Encoded, Push, ReplyError, Value, encode_reply
+from raftfast.valkey.resp.table import Key
 from raftfast.valkey.store import check_pattern
 
 from .command import Client, commands, refuse_if_not_allowed

@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from raftfast.valkey.resp import Value, parse_int, pieces_of
+from raftfast.valkey.resp.numbers import parse_int
+from raftfast.valkey.resp.replies import Value, pieces_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

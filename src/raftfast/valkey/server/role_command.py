@@ -6,7 +6,7 @@ Both describe the replication of data (see `topology`), not the roles in Raft.
 from __future__ import annotations
 
 from raftfast.core.metadata.members import ClusterMember
-from raftfast.valkey.resp import Value
+from raftfast.valkey.resp.replies import Value
 
 from .cluster_views import endpoint
 from .command import Client, commands

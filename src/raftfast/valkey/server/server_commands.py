@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import time
 
-from raftfast.valkey.resp import Encoded, Members, ReplyError, Row, StatusReply, Value, encode_reply, find
+from raftfast.valkey.resp.replies import Encoded, Members, ReplyError, StatusReply, Value, encode_reply
+from raftfast.valkey.resp.table import Row, find
 
 from .command import Client, commands
 from .request_parser import Parts, Reply

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 
-from raftfast.valkey.resp import Members, StatusReply, Value
+from raftfast.valkey.resp.replies import Members, StatusReply, Value
 
 _MORE = "..."
 

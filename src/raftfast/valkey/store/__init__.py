@@ -6,7 +6,7 @@ anything else that could make two members differ. `table.py` explains how to add
 
 from __future__ import annotations
 
-from raftfast.valkey.resp import ReplyError, decode_result
+from raftfast.valkey.resp.replies import ReplyError, decode_result
 
 from .builtin_scripts import SCRIPTS, digest_of
 from .command_encoding import decode_command, encode_command, now_ms, pack

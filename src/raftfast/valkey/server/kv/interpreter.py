@@ -12,7 +12,7 @@ from pathlib import Path
 from signal import SIGALRM
 from typing import cast
 
-from raftfast.valkey.resp import Encoded, ReplyError, StatusReply, Value, double, encode_reply, read_reply, text
+from raftfast.valkey.resp.replies import Encoded, ReplyError, StatusReply, Value, double, encode_reply, read_reply, text
 
 _PROGRAM = Path(__file__).with_name("lua_process.py")
 

@@ -22,7 +22,9 @@ from typing import cast
 from raftfast.messages import Publish
 from raftfast.runtime.pubsub import CHANNELS, new_message
 from raftfast.runtime.tasks import start_task
-from raftfast.valkey.resp import OK, KeyCount, ReplyError, Row, Value, find, integer, size_of, text
+from raftfast.valkey.resp.numbers import integer
+from raftfast.valkey.resp.replies import OK, ReplyError, Value, size_of, text
+from raftfast.valkey.resp.table import KeyCount, Row, find
 from raftfast.valkey.server.command import Client, ClientCommand, PortState, commands, refusal_of, refuse_if_not_allowed
 from raftfast.valkey.server.request_parser import Reply
 from raftfast.valkey.store import SCRIPTS, KeyValueStore, View, check_pattern, digest_of

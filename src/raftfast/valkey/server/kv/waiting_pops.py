@@ -15,7 +15,8 @@ from contextlib import contextmanager, suppress
 
 from raftfast.errors import ClusterReset
 from raftfast.node.internals import entry_index, read_index
-from raftfast.valkey.resp import NO_LIST, ReplyError, Row, Value
+from raftfast.valkey.resp.replies import NO_LIST, ReplyError, Value
+from raftfast.valkey.resp.table import Row
 from raftfast.valkey.server.command import Client
 from raftfast.valkey.server.request_parser import Reply
 from raftfast.valkey.store import KeyValueStore
