@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from raftfast.errors import ConfigError
@@ -67,41 +65,28 @@ def config_get(client: Client, pattern: bytes, *patterns: bytes) -> Value:
     }
 
 
-def _label_fault(name: str, raw: bytes) -> str | None:
-    """Returns what is wrong with a value to announce, or None. An empty value is valid and removes the label."""
-    try:
-        checked_label(_ANNOUNCED[name], text(raw))
-    except ConfigError as fault:
-        return str(fault)
+def _fault(name: str, raw: bytes) -> str | None:
+    """Returns why a known parameter can't get this value, or None. An empty value removes what is announced."""
+    if name in _ANNOUNCED:
+        try:
+            checked_label(_ANNOUNCED[name], text(raw))
+        except ConfigError as fault:
+            return str(fault)
+    elif name == _NO_FAILOVER:
+        if raw.lower() not in (b"yes", b"no"):
+            return "argument must be 'yes' or 'no'"
+    elif name == _ENDPOINT_TYPE:
+        if text(raw).lower() not in ENDPOINT_TYPES:
+            return f"argument(s) must be one of the following: {', '.join(ENDPOINT_TYPES)}"
+    elif name == _NODE_TIMEOUT:
+        milliseconds = parse_int(raw)
+        if milliseconds is None:
+            return "argument couldn't be parsed into an integer"
+        if not _MIN_TIMEOUT_MS <= milliseconds < 1 << 31:
+            return f"argument must be between {_MIN_TIMEOUT_MS} and {(1 << 31) - 1} inclusive"
+    else:
+        return "can't set immutable config"
     return None
-
-
-def _yes_no_fault(raw: bytes) -> str | None:
-    return None if raw.lower() in (b"yes", b"no") else "argument must be 'yes' or 'no'"
-
-
-def _endpoint_type_fault(raw: bytes) -> str | None:
-    if text(raw).lower() in ENDPOINT_TYPES:
-        return None
-    return f"argument(s) must be one of the following: {', '.join(ENDPOINT_TYPES)}"
-
-
-def _node_timeout_fault(raw: bytes) -> str | None:
-    """Returns what is wrong with a node timeout in milliseconds, or None."""
-    timeout = parse_int(raw)
-    if timeout is None:
-        return "argument couldn't be parsed into an integer"
-    if not _MIN_TIMEOUT_MS <= timeout < 1 << 31:
-        return f"argument must be between {_MIN_TIMEOUT_MS} and {(1 << 31) - 1} inclusive"
-    return None
-
-
-_SETTABLE: dict[str, Callable[[bytes], str | None]] = {
-    **{name: partial(_label_fault, name) for name in _ANNOUNCED},
-    _ENDPOINT_TYPE: _endpoint_type_fault,
-    _NO_FAILOVER: _yes_no_fault,
-    _NODE_TIMEOUT: _node_timeout_fault,
-}
 
 
 @command("admin")
@@ -115,12 +100,7 @@ async def config_set(client: Client, directive: bytes, value: bytes, *pairs: byt
         name = text(raw)
         if name.lower() not in known:
             raise ReplyError(f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
-        if name.lower() in wanted:
-            fault: str | None = "duplicate parameter"
-        elif name.lower() not in _SETTABLE:
-            fault = "can't set immutable config"
-        else:
-            fault = _SETTABLE[name.lower()](setting)
+        fault = "duplicate parameter" if name.lower() in wanted else _fault(name.lower(), setting)
         if fault is not None:
             raise ReplyError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {fault}")
         wanted[name.lower()] = setting
