@@ -66,14 +66,11 @@ class ServerConnection:
         try:
             async with asyncio.timeout(seconds):
                 answers = await self._call(orders)
-        except SSLError:  # some are a ValueError too
-            self.close()
-            raise
-        except (ValueError, asyncio.IncompleteReadError, asyncio.LimitOverrunError) as error:
-            self.close()
-            raise ConnectionResetError("the answer is not complete or not valid") from error
-        except BaseException:
+        except BaseException as error:
             self.close()  # a later answer would be taken for that of another command
+            is_invalid = isinstance(error, ValueError | asyncio.IncompleteReadError | asyncio.LimitOverrunError)
+            if is_invalid and not isinstance(error, SSLError):  # some of those are a ValueError too
+                raise ConnectionResetError("the answer is not complete or not valid") from error
             raise
         for answer in answers:
             if isinstance(answer, ReplyError):

@@ -25,10 +25,10 @@ class _Announcement(NamedTuple):
     down: frozenset[str] = frozenset()
 
 
-async def announce_switches(governor: Governor, name: str, pubsub: PubSub | None = None) -> None:
+async def announce_switches(governor: Governor, name: str, pubsub: PubSub) -> None:
     """Tells the log when the primary changes, and the subscribers of `pubsub` about each change of a server.
 
-    Without `pubsub`, it tells the subscribers of the member's own node. Runs until it is cancelled.
+    Runs until it is cancelled.
     """
     group = governor.group
     before = _Announcement()
@@ -41,7 +41,7 @@ async def announce_switches(governor: Governor, name: str, pubsub: PubSub | None
             if now.primary != before.primary:
                 _log.info("the primary is %s", now.primary)
             for channel, words in _events(name, before, now):
-                (pubsub or governor.node.pubsub).receive(Publish(False, channel, words.encode()))
+                pubsub.receive(Publish(False, channel, words.encode()))
             before = now
         await asyncio.sleep(_POLL_SECONDS)
 

@@ -20,7 +20,7 @@ from .group import Group
 from .keeper import Keeper
 from .lineage import Lineage
 from .reports import REPORT_SECONDS, Report, ServerInfo, decode_report, encode_report
-from .trouble import LastingTroubles, Trouble
+from .trouble import Trouble
 
 _log = logging.getLogger("raftfast.governor")
 
@@ -195,8 +195,14 @@ class Governor:
         return bool(await getattr(self.group, decision.command)(self.group.epoch, *decision.arguments))
 
     async def _advise(self) -> None:
-        """Logs what the group waits for, and what puts it at risk."""
-        troubles = LastingTroubles(_LASTING_SECONDS)
+        """Logs what the group waits for, and what puts it at risk. Each concern is logged once, when it has lasted."""
+        due: dict[str, float] = {}
         while True:
-            troubles.update(concerns(self.group, self.reports, self.node.cluster.nodes), time.monotonic())
+            now = time.monotonic()
+            texts = concerns(self.group, self.reports, self.node.cluster.nodes)
+            due = {text: due.get(text, now + _LASTING_SECONDS) for text in texts}
+            for text in due:
+                if due[text] <= now:
+                    _log.warning("%s", text)
+                    due[text] = float("inf")
             await asyncio.sleep(_LASTING_SECONDS / 10)

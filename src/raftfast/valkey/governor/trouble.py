@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
 
 _log = logging.getLogger("raftfast.governor")
 
@@ -23,19 +22,3 @@ class Trouble:
     def end(self) -> None:
         """Notes that the trouble is over, so that the next one is logged even if it is the same."""
         self._last = ""
-
-
-class LastingTroubles:
-    """Troubles that are normal for a moment. Each is logged once it has lasted for `seconds`."""
-
-    def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
-        self._due: dict[str, float] = {}
-
-    def update(self, texts: Iterable[str], now: float) -> None:
-        """Takes all troubles that exist now."""
-        self._due = {text: self._due.get(text, now + self._seconds) for text in texts}
-        for text, due in self._due.items():
-            if due <= now:
-                _log.warning("%s", text)
-                self._due[text] = float("inf")
