@@ -236,7 +236,11 @@ def cluster_shards(client: Client) -> Reply:
 def _shards(client: Client, topology: Topology) -> Steps:
     """Builds the list of shards, sorted by id. In each shard the primary comes first."""
     groups: dict[str, list[ClusterMember]] = {}
-    for member in (*topology.cluster.nodes.values(), *_myself_if_not_joined(client)):
+    node = client.node
+    known = list(topology.cluster.nodes.values())
+    if node.node_id not in node.cluster.nodes:  # it is joining or was removed, and clients don't accept an empty reply
+        known += [member_of(record) for record in node.known_unjoined() if record.id == node.node_id]
+    for member in known:
         groups.setdefault(member.shard_id, []).append(member)
     shown = []
     for shard_id, members in sorted(groups.items()):
@@ -251,17 +255,6 @@ def _shards(client: Client, topology: Topology) -> Steps:
         if len(shown) % _NODES_PER_STEP == 0:
             yield b""
     return shown
-
-
-def _myself_if_not_joined(client: Client) -> list[ClusterMember]:
-    """Returns this node if it is not in the cluster state, because it is joining or was removed.
-
-    Without it the reply would be empty, which clients do not accept.
-    """
-    node = client.node
-    if node.node_id in node.cluster.nodes:
-        return []
-    return [member_of(record) for record in node.known_unjoined() if record.id == node.node_id]
 
 
 def _shards_node(client: Client, topology: Topology, member: ClusterMember) -> Value:

@@ -35,7 +35,8 @@ def lines(client: Client) -> list[tuple[str, object]]:
     found: list[tuple[str, object]] = [("role", "master" if primary is None else "slave")]
     if primary is not None:
         ip, port = endpoint(primary.address, client)
-        found += [("master_host", ip), ("master_port", port), ("master_link_status", _link(client, primary))]
+        link = "up" if primary.id in client.node.linked else "down"
+        found += [("master_host", ip), ("master_port", port), ("master_link_status", link)]
         found += [("slave_repl_offset", offset), ("slave_read_only", 0 if client.port.store is not None else 1)]
     found.append(("connected_slaves", len(replicas)))
     for number, replica in enumerate(replicas):
@@ -46,10 +47,6 @@ def lines(client: Client) -> list[tuple[str, object]]:
     return [*found, ("master_repl_offset", offset)]
 
 
-def _link(client: Client, primary: ClusterMember) -> str:
-    return "up" if primary.id in client.node.linked else "down"
-
-
 @command("connection", "fast")
 def role(client: Client) -> Value:
     """Returns whether this node is a primary or a replica, with its replicas or its primary."""
@@ -58,7 +55,7 @@ def role(client: Client) -> Value:
     primary = _primary(client)
     offset = topology.offsets.get(node_id, 0)
     if primary is not None:
-        state = "connected" if _link(client, primary) == "up" else "connect"
+        state = "connected" if primary.id in client.node.linked else "connect"
         return ["slave", *endpoint(primary.address, client), state, offset]
     replicas: list[Value] = []
     for replica in topology.replicas_of(node_id):
