@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from client_wiring import add_client
-from raftfast.core.replication.feed_messages import PIECE
+from raftfast.core.replication.links import PIECE
 from raftfast.errors import StorageError
 from raftfast.messages import Module, SnapshotPiece
 from raftfast.runtime.ready import is_ready

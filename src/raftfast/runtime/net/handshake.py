@@ -18,8 +18,6 @@ from .cipher import CLOSED, Cipher, describe
 from .link import Link, descriptor_of, ip_of
 from .peer_auth import MAX_PROOF_BYTES, PeerAuth, Side, binding_of, proof, proof_frame
 
-__all__ = ["ANOTHER_SECRET", "CLOSED", "Handshake"]
-
 ANOTHER_SECRET = "it has another secret"
 
 _MAX_HANDSHAKE_BYTES = 16 << 10

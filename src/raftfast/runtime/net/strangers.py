@@ -12,7 +12,8 @@ from collections.abc import Callable
 from raftfast.config import Config
 from raftfast.core.connection_eviction import choose_victim, source_of
 
-from .handshake import CLOSED, Handshake
+from .cipher import CLOSED
+from .handshake import Handshake
 from .link import Link, ip_of
 from .peer_auth import PeerAuth
 from .stats import LinkStats
