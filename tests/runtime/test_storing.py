@@ -9,8 +9,8 @@ from raftfast.core.metadata.entries import SlotChange
 from raftfast.core.orders import StoreJob
 from raftfast.messages import AppendEntries
 from raftfast.records import HardState
-from raftfast.runtime.group_commit import join_jobs
 from raftfast.runtime.storage.conffile import head_of
+from raftfast.runtime.storage_queue import join_jobs
 from wiring import Token, Wiring, new_disk
 
 

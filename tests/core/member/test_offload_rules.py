@@ -13,7 +13,7 @@ from test_steady_path import steady
 from raftfast.errors import InvariantViolation, NodeClosed
 from raftfast.hot import Offload
 from raftfast.messages import AppendEntries, AppendEntriesAck, Role, Vote, VoteRequest
-from raftfast.runtime.group_commit import Rewrite
+from raftfast.runtime.storage_queue import Rewrite
 from wiring import Host, Token, Wiring
 
 
