@@ -101,12 +101,12 @@ async def test_lock_that_has_waited_for_room_begins_with_a_fresh_lease(tmp_path:
 async def test_session_stays_open_until_its_lost_command_is_sent_again(tmp_path: Path) -> None:
     async with Node(tmp_path, state_machine=Commands()) as node, node.session() as session:
         member = engine_of(node).member
-        member._flow_control.unused_sessions.tick(member.now + 10)
+        member.flow_control.unused_sessions.tick(member.now + 10)
         with mock.patch.object(member.proposals, "take_next", return_value=None):
             proposing = asyncio.Task(session.propose(b"x"))  # never eager, so the node's turn comes after our step
             await asyncio.sleep(0)
             assert member.proposals.take_unsent(member.raft.current_term, member.now)  # lost on its way
-        member._flow_control.tick(member.raft.commit_index, member.now + 20, is_far_behind=False)
+        member.flow_control.tick(member.raft.commit_index, member.now + 20, is_far_behind=False)
         assert await proposing == b"1"
 
 

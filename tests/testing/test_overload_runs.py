@@ -102,7 +102,7 @@ def feed_client(run: Overload, member: SimulatedNode) -> SimulatedNode:
 
 
 def _ignores_clients(
-    self: FlowControl, now: float, *, is_from_client: bool, real: Any = FlowControl.on_lag_notice
+    self: FlowControl, now: float, *, is_from_client: bool = False, real: Any = FlowControl.on_lag_notice
 ) -> None:
     if not is_from_client:
         real(self, now, is_from_client=False)

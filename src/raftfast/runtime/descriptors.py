@@ -29,7 +29,9 @@ def hold() -> None:
     global _holders
     with _guard:
         _holders += 1
-        _fill()
+        with suppress(OSError):  # no more are available
+            while len(_spares) < _SPARES:
+                _spares.append(_open_spare())
 
 
 def release() -> None:
@@ -85,9 +87,3 @@ def _free_spare() -> bool:
             return False
         os.close(_spares.pop())
         return True
-
-
-def _fill() -> None:
-    with suppress(OSError):  # no more are available
-        while len(_spares) < _SPARES:
-            _spares.append(_open_spare())

@@ -33,7 +33,7 @@ def base(folder: Path, disk: QuickDisk, *, vote_behind: bool) -> Storage:
 
 
 def rewritten(storage: Storage) -> None:
-    storage.rewrite(state_of(2, 2, app=storage._stored.app), 2, hard_state=NEW_VOTE)
+    storage.rewrite(state_of(2, 2, app=storage.stored_state.app), 2, hard_state=NEW_VOTE)
 
 
 def installed(storage: Storage) -> None:
@@ -259,7 +259,7 @@ def test_storage_refuses_appends_after_an_interrupted_write(tmp_path):
 def test_unused_file_that_cannot_be_removed_is_removed_later(tmp_path):
     disk = FaultyDisk()
     storage = base(tmp_path, disk, vote_behind=True)
-    old = storage._stored.app
+    old = storage.stored_state.app
     assert old is not None
     disk.unlink = lambda path: (_ for _ in ()).throw(OSError(5, "no"))  # type: ignore[method-assign]
     storage.rewrite(state_of(0), 0)

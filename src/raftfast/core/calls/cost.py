@@ -8,8 +8,6 @@ from __future__ import annotations
 import math
 from itertools import repeat
 
-from raftfast.statemachine import LeveledMachine
-
 RAW_KIND = b""
 
 SLOW_COMMAND = 0.0002
@@ -76,9 +74,6 @@ class Cost:
         self.slow: dict[bytes, _SlowKind] = {}
         self.has_kinds = False
         """Whether the state machine times each command, and calls `on_slow`."""
-
-    def time_kinds(self, machine: LeveledMachine) -> None:
-        self.has_kinds = machine.report_slow_commands(self.on_slow)
 
     def on_sample(self, count: int, seconds: float, processor_seconds: float) -> None:
         self.recent.add(count, seconds, seconds)

@@ -47,7 +47,7 @@ class FlowControl:
             reason = "this node is too far behind" if is_far_behind else "the cluster has not answered in time"
             proposals.expire(now, raft.log.last_index, reason if raft.leader_id else NO_LEADER)
 
-    def on_lag_notice(self, now: float, *, is_from_client: bool) -> None:
+    def on_lag_notice(self, now: float, *, is_from_client: bool = False) -> None:
         """Leaves time for a process that is late. The request of a client is passed on to the other members."""
         until = now + NOTICE_TIME * self._context.config.node_timeout
         self._proposals.pace.yields_until = until
