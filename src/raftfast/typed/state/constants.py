@@ -13,11 +13,10 @@ from typing import Any
 
 from raftfast.typed.values import walk
 from raftfast.typed.values.classes import Classes
-from raftfast.typed.values.describing import SCALARS
 from raftfast.typed.values.hints import MAX_STORED_DEPTH
 from raftfast.typed.values.outlines import alternative_for, part_of
 from raftfast.typed.values.pieces import codec_of
-from raftfast.typed.values.walk_kinds import Kind
+from raftfast.typed.values.walk_kinds import SCALARS, Kind
 
 _LIBRARIES = ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
 

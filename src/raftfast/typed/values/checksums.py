@@ -11,9 +11,10 @@ from typing import Any
 from zlib import crc32
 
 from .classes import Classes
-from .describing import MAX_NESTING, SCALARS, Describer, base_of
+from .describing import MAX_NESTING, Describer, base_of
 from .shapes import DictLike
 from .singles import is_plain_value
+from .walk_kinds import SCALARS
 
 
 def checksum(parts: Any, start: int = 0) -> int:
@@ -55,11 +56,9 @@ class Checksums:
             return sorted(ascii(self.of(each, depth)) for each in value)
         if base not in (None, str, int, float, bytes):
             return [self.of(each, depth) for each in value]
-        description = Describer(self._classes, {}).attribute(value) if self._is_single(value) else {}
+        is_single = isinstance(value, Enum) or base is not None or self._classes.is_single(kind)
+        description = Describer(self._classes, {}).attribute(value) if is_single else {}
         return [description.get(key) for key in _CONTENTS] if type(description) is dict else []
-
-    def _is_single(self, value: Any) -> bool:
-        return isinstance(value, Enum) or base_of(value) is not None or self._classes.is_single(type(value))
 
 
 _CONTENTS = ("name", "bits", "text", "str", "int", "float")

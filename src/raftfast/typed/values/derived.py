@@ -6,11 +6,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 from . import walk
 from .classes import Classes
-from .describing import NO_DATA, SCALARS, Describer
+from .describing import NO_DATA, Describer
 from .hints import MAX_STORED_DEPTH
 from .pieces import codec_of
 from .shapes import ABSENT, Refused
-from .walk_kinds import Path
+from .walk_kinds import SCALARS, Path
 
 Attributes: TypeAlias = dict[tuple[Path, str], Any]
 """The descriptions of attributes, by the path of their record and their name."""

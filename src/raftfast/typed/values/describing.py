@@ -23,18 +23,6 @@ from .shapes import ABSENT, DictLike, parsed, shown
 from .singles import is_plain_value
 from .walk_kinds import SCALARS, Path
 
-__all__ = [
-    "BASES",
-    "MAX_NESTING",
-    "NO_DATA",
-    "SCALARS",
-    "Describer",
-    "Factory",
-    "Undescribable",
-    "attributes_of_subclass",
-    "base_of",
-]
-
 BASES: dict[str, Any] = {
     each.__name__: each for each in (dict, list, tuple, set, frozenset, deque, str, int, float, bytes)
 }

@@ -15,12 +15,12 @@ from . import walk
 from .checksums import Checksums, checksum
 from .classes import Classes
 from .derived import Constant, Derived, has_scalars
-from .describing import NO_DATA, SCALARS, Describer, Undescribable, attributes_of_subclass, base_of
+from .describing import NO_DATA, Describer, Undescribable, attributes_of_subclass, base_of
 from .hints import MAX_STORED_DEPTH
 from .outlines import part_of
 from .pieces import PIECE_BYTES, codec_of
 from .shapes import ABSENT, CollectionShape
-from .walk_kinds import Kind, Path
+from .walk_kinds import SCALARS, Kind, Path
 
 Detail: TypeAlias = tuple[Any, ...]
 

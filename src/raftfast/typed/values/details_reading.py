@@ -14,13 +14,13 @@ from typing import Any
 
 from . import walk
 from .classes import Classes, can_make
-from .describing import BASES, SCALARS, Factory, base_of
+from .describing import BASES, Factory, base_of
 from .encoding import form_of
 from .library_types import SECRET
 from .outlines import attributes_of, outline_of, part_of, possible
 from .records import RecordShape, run_or_warn
 from .shapes import ABSENT, DictLike, Malformed, Unreadable, shown
-from .walk_kinds import Kind
+from .walk_kinds import SCALARS, Kind
 
 _ORDER = {"value": 0, "class": 0, "same": 1}
 """These kinds replace objects, so they come before all that refer to objects."""
