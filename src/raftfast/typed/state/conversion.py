@@ -13,7 +13,6 @@ from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.large_dict.mapping import LargeDict
 from raftfast.typed.values import codec
 from raftfast.typed.values.classes import Classes
-from raftfast.typed.values.details import Details
 from raftfast.typed.values.encoding import Form, parsed
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.records import FieldRule
@@ -78,7 +77,8 @@ class Conversion:
         try:
             texts = {name: None if (parts := capture.parts(name)) is None else list(parts) for name in sorted(old)}
             details = capture.details(self._constants, only_wrong=self._splits)
-            stored = _stored(details)
+            # These are the details as a reader of a snapshot gets them.
+            stored = parsed(b"{%b}" % b"".join(without_mark(texts_of(details, b"")))).get(DETAILS, [])
             names = _fields_in(stored) & old.keys()
             if names.isdisjoint(self._changed):
                 return
@@ -101,12 +101,6 @@ class Conversion:
             return editor
         # A dict whose keys change between `str` and `str | None` has a text that only the old form reads.
         return (old if may_fail(old) else form).decode_pieces(PieceWriter(codec, PIECE_BYTES).joined(parts))
-
-
-def _stored(details: Details) -> list[Any]:
-    """Returns the details as a reader of a snapshot gets them."""
-    stored: list[Any] = parsed(b"{%b}" % b"".join(without_mark(texts_of(details, b"")))).get(DETAILS, [])
-    return stored
 
 
 def _fields_in(details: list[Any]) -> set[str]:

@@ -13,6 +13,7 @@ from mmap import mmap
 from typing import Any
 
 from raftfast.runtime.command_context import IS_UPDATING_STATE
+from raftfast.typed.values.adapters import Unregistered
 
 _RESTORING_THREADS = ("raftfast-state", "raftfast-disk")
 _HOOKS = ("compared_state", "makes_room", "snapshot_bytes")
@@ -56,19 +57,10 @@ def guard(
     members["__module__"] = original.__module__
     hooks = {name: getattr_static(original, name, None) for name in _HOOKS}
     members |= {name: unguarded()(hook) for name, hook in hooks.items() if isfunction(hook)}
-    for bases in ((_Unannounced, original), (original,)):
+    for bases in ((Unregistered, original), (original,)):
         with suppress(TypeError):
             object.__setattr__(copy, "__class__", type(original.__name__, bases, members))
             return
-
-
-class _Unannounced:
-    """Keeps the `__init_subclass__` of the user's class from seeing a guard, since it may register subclasses."""
-
-    __slots__ = ()
-
-    def __init_subclass__(cls) -> None:
-        pass
 
 
 def _is_updating() -> bool:

@@ -61,7 +61,8 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
     of_pydantic = [base.__name__ for base in kind.__mro__ if base.__module__.startswith(("pydantic.", "pydantic_core"))]
     for name in of_pydantic:
         if name in _SECRETS:
-            return _secret(kind, _stored_secret(kind, arguments[0] if arguments else _SECRETS[name]))
+            stored = _stored_secret(kind, arguments[0] if arguments else _SECRETS[name])
+            return Hook(kind, stored, lambda value: {SECRET: value.get_secret_value()}, lambda pair: kind(pair[SECRET]))
         if name in _URLS:
             schemes = getattr(getattr(kind, "_constraints", None), "allowed_schemes", None) or ["https"]
             return Hook(kind, str, str, partial(_url, kind), _urls(kind, schemes[0]))
@@ -122,10 +123,6 @@ def _stored_secret(kind: Any, inner: Any) -> Any:
     if inner is not Any or isinstance(real, TypeVar):
         return TypedDict("stored", {"$secret": inner})  # type: ignore[operator]
     return new_class("stored", (_GENERIC_SECRET[real],))
-
-
-def _secret(kind: Any, stored: Any) -> Hook:
-    return Hook(kind, stored, lambda value: {SECRET: value.get_secret_value()}, lambda pair: kind(pair[SECRET]))
 
 
 def masked(stored: Any) -> Any:
