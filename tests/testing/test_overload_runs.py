@@ -22,7 +22,7 @@ from raftfast.core.consensus.leading import Leadership
 from raftfast.core.member import Member
 from raftfast.runtime.facts import NodeFacts
 from raftfast.testing import CALM, Faults, SimulatedNode, Simulation, SimulationFailure
-from raftfast.testing.world.process import CHEAP_MARK
+from scenarios.client_runs import CHEAP_MARK
 from scenarios.overload import Overload, _command
 
 pytestmark = pytest.mark.medium

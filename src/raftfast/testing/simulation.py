@@ -7,6 +7,7 @@ run until a condition holds.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from random import Random
 from types import TracebackType
@@ -23,7 +24,8 @@ from raftfast.typed.command_code import check_deterministic
 from raftfast.typed.state.state import State
 
 from .checks import catching_up
-from .checks.invariants import BrokenInvariant, Checks, MachineWatch
+from .checks.invariants import Checks, MachineWatch
+from .checks.oracles import BrokenInvariant
 from .checks.workload import Barrier, ChangeRequest, Operation, Workload, default_command
 from .faults import disk_sizes
 from .faults.founding import disturb_founding
@@ -275,10 +277,7 @@ class Simulation:
             return
         first = self.nodes[0]
         for node in self.nodes[1:]:
-            if self.rng.random() < 0.5:
-                first.meet(node, ChangeRequest())
-            else:
-                node.meet(first, ChangeRequest())
+            self._introduce(first, node)
             if self.rng.random() < 0.5:
                 self.run_for(0.2 * self.rng.random())
         if self.size == 1:
@@ -294,10 +293,7 @@ class Simulation:
 
     def _choose_cluster(self) -> None:
         """Chooses the largest cluster and wipes the nodes of all others: clusters never merge."""
-        sizes: dict[str, int] = {}
-        for node in self.nodes:
-            if node.member is not None and node.is_member and node.member.cluster_id is not None:
-                sizes[node.member.cluster_id] = sizes.get(node.member.cluster_id, 0) + 1
+        sizes = Counter(node.cluster_id for node in self.members() if node.cluster_id is not None)
         if not sizes:
             self.cluster_id = None
             return
@@ -346,10 +342,11 @@ class Simulation:
                 node.start()
             other = self.rng.choice(members)
             if node.is_up and other.is_up and node.member.phase is Phase.ALONE:
-                if self.rng.random() < 0.5:
-                    other.meet(node, ChangeRequest())
-                else:
-                    node.meet(other, ChangeRequest())
+                self._introduce(other, node)
+
+    def _introduce(self, one: SimulatedNode, other: SimulatedNode) -> None:
+        asked, met = (one, other) if self.rng.random() < 0.5 else (other, one)
+        asked.meet(met, ChangeRequest())
 
     def _is_forgotten(self, node: SimulatedNode) -> bool:
         """Returns whether the cluster has forgotten a node that still considers itself a member."""
@@ -458,7 +455,7 @@ class Simulation:
         self.network.unblock()
         self.network.refused.clear()
         self.faults = Faults(delay=min(self.faults.delay, 0.002), disk_delay=min(self.faults.disk_delay, 0.001))
-        self.network.calm(self.faults)
+        self.network.faults = self.faults
         with _FailureReport(self):
             for node in self.nodes:
                 node.recover()

@@ -22,12 +22,15 @@ from .client_checks import ClientChecks
 from .client_readiness import ClientReadinessCheck
 from .restores import Restores
 
-__all__ = ["ClientSimulation", "SimulatedClient"]
+__all__ = ["CHEAP_MARK", "ClientSimulation", "SimulatedClient"]
 
 _FIRST_NUMBER = 101
 
 _BYTES_PER_TIMEOUT = (3_000, 30_000)
 """The speeds of a client's slow link."""
+
+CHEAP_MARK = b"(cheap)"
+"""A command that contains this stays cheap while all others are slow."""
 
 
 class _Process(SimulatedNode):
@@ -61,6 +64,9 @@ class _Process(SimulatedNode):
             self.member.take_over(client, self.clock(), keeps_state=self._keeps_state)
             successor.crash()
         super()._begin()
+
+    def on_command_applied(self, command: bytes, seconds: float) -> None:
+        super().on_command_applied(command, seconds / 1000 if CHEAP_MARK in command else seconds)
 
     def node_fails(self, error: BaseException) -> None:
         if isinstance(error, ClusterRestored):

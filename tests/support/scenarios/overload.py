@@ -23,13 +23,13 @@ from raftfast.errors import LeaseLost, RaftError
 from raftfast.runtime.ready import is_ready, waits_for
 from raftfast.testing.checks.workload import Barrier, ChangeRequest, Operation
 from raftfast.testing.faults import disk_sizes
-from raftfast.testing.world.process import CHEAP_MARK, SimulatedNode
+from raftfast.testing.world.process import SimulatedNode
 from raftfast.testing.world.settings import Faults
 from raftfast.typed.containers.locks import Lock
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES, Router
 
-from .client_runs import ClientSimulation
+from .client_runs import CHEAP_MARK, ClientSimulation
 from .loop import NodeLoop
 from .service import Service, new_session
 

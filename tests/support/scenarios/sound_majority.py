@@ -171,7 +171,7 @@ class SoundMajority:
         simulation.network.unblock(pairs)
         simulation.network.refused -= pairs
         simulation.faults = Faults()
-        simulation.network.calm(simulation.faults)
+        simulation.network.faults = simulation.faults
         for node in self.sound:
             node.recover()
             if not node.is_up:

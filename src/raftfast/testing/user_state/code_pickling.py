@@ -93,11 +93,7 @@ def _class_parts(kind: type) -> tuple[Any, ...]:
     if type(kind) not in (type, ABCMeta):
         raise pickle.PicklingError(f"{kind.__qualname__} is no plain class")  # an Enum, for example
     values = {name: value for name, value in vars(kind).items() if name not in _MADE_BY_PYTHON}
-    return _new_class, (type(kind), kind.__name__, kind.__bases__), values, None, None, _fill_class
-
-
-def _new_class(metaclass: type, name: str, bases: tuple[type, ...]) -> Any:
-    return metaclass(name, bases, {})
+    return type(kind), (kind.__name__, kind.__bases__, {}), values, None, None, _fill_class
 
 
 def _fill_class(kind: type, values: dict[str, Any]) -> None:

@@ -16,7 +16,7 @@ from .simulated_disk import SimulatedDisk
 
 
 class DiskThread:
-    """Implements `append`, `begin_offload`, `take_offload_entries` and `end_offload` of a `World`."""
+    """Implements `append`, `begin_offload` and `end_offload` of a `World`."""
 
     def __init__(
         self,
@@ -59,9 +59,6 @@ class DiskThread:
         self.link = link
         return True
 
-    def take_offload_entries(self, offload: Offload) -> AppendEntries | None:
-        return offload.take_message()
-
     def end_offload(self, offload: Offload) -> tuple[AppendEntries | None, AppendEntries | None, list[Message]]:
         """Returns what `World.end_offload` does, and the messages that the node must take itself."""
         self.offload = None
@@ -81,15 +78,14 @@ class DiskThread:
             self._feed_waiting(self.offload)
         return True
 
-    def on_partial_frame(self, link: Link, part: memoryview) -> bool:
-        """Takes all that has arrived of an incomplete frame. Returns as `on_messages` does."""
+    def on_partial_frame(self, link: Link, part: memoryview) -> None:
+        """Takes all that has arrived of an incomplete frame, if the link is offloaded."""
         if self.offload is None or link is not self.link:
-            return False
+            return
         if self._begun is None and not self._waiting and not self.offload.has_ended:
             data = bytes(part[self._part_size :])
             self._part_size = len(part)
             self._feed(self.offload, data)
-        return True
 
     def _feed_waiting(self, offload: Offload) -> None:
         data = b"".join(map(wire.encode, self._waiting))[self._part_size :]

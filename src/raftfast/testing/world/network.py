@@ -114,21 +114,17 @@ class Network:
         """The entries of each PROPOSE that was duplicated."""
         self._timeline = timeline
         self._rng = rng
-        self._faults = faults
+        self.faults = faults
         self._count = 0
         self._slow_paths: dict[tuple[int, int], SlowPath] = {}
 
     def delay(self) -> float:
         """Returns a random delay: mostly short, now and then long."""
-        faults = self._faults
+        faults = self.faults
         rng = self._rng
         if rng.random() < faults.long_delay_chance:
             return rng.random() * faults.long_delay
         return faults.delay * (0.2 + rng.random())
-
-    def calm(self, faults: Faults) -> None:
-        """Uses other faults from now on."""
-        self._faults = faults
 
     # ------------------------------------------------------------------ life cycle
 
@@ -198,7 +194,7 @@ class Network:
         if end.backlog or (self.blocked and end.pair in self.blocked):
             end.backlog.append(messages)
             return
-        if self._faults.message_chaos and not end.is_of_client:
+        if self.faults.message_chaos and not end.is_of_client:
             messages = self._shuffle(messages)
         if self.codec:
             messages = wire.FrameDecoder().feed(b"".join(map(wire.encode, messages)))
@@ -209,7 +205,7 @@ class Network:
 
     def _travel(self, end: End, messages: list[Message], part: memoryview) -> None:
         arrival = self._timeline.now + self.delay()
-        may_overtake = self._faults.message_chaos and not (end.was_slow or end.is_of_client)
+        may_overtake = self.faults.message_chaos and not (end.was_slow or end.is_of_client)
         if arrival < end.last_arrival and not (may_overtake and self._rng.random() < 0.3):
             arrival = end.last_arrival
         end.last_arrival = max(arrival, end.last_arrival)
@@ -225,7 +221,7 @@ class Network:
             other.site.receive(other, messages, part)
 
     def _shuffle(self, messages: list[Message]) -> list[Message]:
-        chance = self._faults.message_chaos
+        chance = self.faults.message_chaos
         rng = self._rng
         shuffled: list[Message] = []
         for message in messages:
