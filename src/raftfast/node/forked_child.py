@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 
 from raftfast.runtime import libraries
 from raftfast.runtime.engine import Engine
+from raftfast.typed.large_dict.scans import running_loop
 from raftfast.typed.shared import Machine
 
 from .process import exiting
@@ -23,11 +23,8 @@ class ForkedChild:
 
     def connect(self, run_client: Callable[[], None]) -> None:
         """Calls `run_client` if the child runs an event loop of its own."""
-        try:
-            loop = asyncio.get_running_loop()
-        except RuntimeError:
-            return
-        if loop is not self.parent.loop:
+        loop = running_loop()
+        if loop is not None and loop is not self.parent.loop:
             exiting.note_starter()
             libraries.let_green_threads_wake(loop)
             run_client()
