@@ -12,15 +12,12 @@ _EVENTS_KEPT = 1024
 
 
 class Subscribers:
-    """The current listeners. `len()` returns their number."""
+    """The current listeners."""
 
     def __init__(self) -> None:
         self._queues = WeakSet[asyncio.Queue[Event | None]]()
         """Weak, because a listener that is dropped without `aclose` must leave too."""
         self._ended = False
-
-    def __len__(self) -> int:
-        return len(self._queues)
 
     def tell(self, event: Event | None) -> None:
         """Passes an event to all listeners. None ends their iteration."""

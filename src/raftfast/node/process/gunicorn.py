@@ -68,12 +68,9 @@ def _on_fork_in_master(node: Hosted, max_requests: int) -> None:
 
 
 def _before_worker_serves(node: Hosted) -> None:
-    async def begin_work() -> None:
-        node.run().work_in_child()
-
     if node.config.background_work:
         with suppress(NodeClosed):  # it is a member, or was closed
-            node.thread.run(begin_work())
+            node.thread.call(lambda: node.run().work_in_child())
             node.is_started_by_fork = True
 
 
