@@ -32,11 +32,6 @@ class ClientPrograms:
         self._seen_at: dict[str, float] = {}
         self._delayed_since: float | None = None
 
-    @property
-    def are_connected(self) -> bool:
-        """Whether this member has a client with typed state."""
-        return bool(self._facts.client_programs())
-
     def _listed(self, node_id: str) -> set[str]:
         item = self._tables.table(_TABLE).get(node_id)
         return set() if item is None else set(item.text.split())
