@@ -254,7 +254,7 @@ def test_get_that_begins_after_the_end_of_the_main_thread_warns(tmp_path: Path) 
 
 def test_thread_that_polls_is_ended_although_shutdown_timeout_is_long(tmp_path: Path) -> None:
     program = """
-from raftfast.node.process import last_calls
+from raftfast.node.threads import last_calls
 
 def poll(mail):
     with contextlib.suppress(raftfast.NodeClosed):

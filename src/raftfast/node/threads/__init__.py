@@ -1,1 +1,1 @@
-"""The thread that runs the event loop of a blocking node, and the calls that other threads pass to it."""
+"""The thread of a blocking node, the calls that other threads pass to it, and its rules for the exit and gunicorn."""

@@ -3,53 +3,20 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Protocol
 
 from raftfast.config import Config
+from raftfast.node.run import Run
+
+from .loop_thread import LoopThread
 
 
 class Owner(Protocol):
     """The `blocking.Node` itself."""
 
     def close(self) -> None: ...
-
-
-class _Thread(Protocol):
-    """See `LoopThread`."""
-
-    owner: object
-    calls_end_at: float
-
-    @property
-    def running(self) -> bool: ...
-    @property
-    def is_loading(self) -> bool: ...
-    def run(self, work: Coroutine[Any, Any, None]) -> None: ...
-    def call(self, function: Callable[[], None]) -> None: ...
-    def call_soon(self, function: Callable[[], object]) -> None: ...
-    def note_exit(self) -> None: ...
-    def end_waits(self) -> None: ...
-    def end(self) -> None: ...
-    def join(self, timeout: float) -> None: ...
-    def stop(self) -> None: ...
-
-
-class _Run(Protocol):
-    """See `Run`."""
-
-    @property
-    def is_working(self) -> bool: ...
-    @property
-    def is_member(self) -> bool: ...
-    @property
-    def has_background_work(self) -> bool: ...
-    def leave_work_to_children(self) -> None: ...
-    def work_in_child(self) -> None: ...
-    async def stop_background_work(self) -> None: ...
-    async def store_last_state(self, patience: float) -> None: ...
-    async def close(self) -> None: ...
 
 
 @dataclass(eq=False)
@@ -59,8 +26,8 @@ class Hosted:
     owner: weakref.ref[Owner]
     usual_close: object
     """The function `blocking.Node.close`."""
-    thread: _Thread
-    run: Callable[[], _Run]
+    thread: LoopThread
+    run: Callable[[], Run]
     """Returns the present run. A fork replaces it."""
     mode: str
     config: Config
