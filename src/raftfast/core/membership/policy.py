@@ -70,10 +70,8 @@ def failovers(
     """Yields (replica, primary) for each failed primary that a replica should replace.
 
     `heard` has the replication offsets that members themselves told this leader; `known` has the last known offset of
-    every member. The highest offset wins, then the lower id. No replica takes over until all of them were heard,
-    because the missing one may have more data. If it is gone, it is marked as failed within T. A replica without data
-    only takes over if the primary is known to have had none. After a restart of all members, only the primary itself
-    could tell.
+    every member. No replica takes over until all of them were heard, because the missing one may have more data.
+    PROTOCOL 10 has the other rules.
     """
     able: dict[str, list[ClusterMember]] = {
         primary_id: []
@@ -97,9 +95,8 @@ def voter_entry(view: LeaderView, max_voters: int, replace_after: float) -> AddV
     a place that has just lost its voter come first.
 
     A voter that was silent for `replace_after` is removed once a caught-up learner has the same place. If neither node
-    has a name, the learner may have any place. Removing first costs nothing, because 3 and 2 voters both need a
-    majority of 2. Adding first would make four voters, of which two may be gone. If an operator did that by hand, the
-    silent voter is removed. The place of a removed voter is filled before the next voter is removed.
+    has a name, the learner may have any place. PROTOCOL 8 and 8.2 have the order of the steps, and why the removal
+    comes first. If an operator has added the new voter first, the silent one is removed.
     """
     if not view.voters:
         return None

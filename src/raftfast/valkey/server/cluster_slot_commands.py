@@ -1,8 +1,7 @@
 """The CLUSTER subcommands that assign slots, primaries and replicas, for nodes without the built-in store.
 
-`cluster_one_shard_commands` has the same subcommands for nodes with the store. The functions check their arguments in
-the same order as Redis, so that clients get the same error texts. The node and its cluster state then check each change
-by their own rules (NODESCONF 3.3).
+`cluster_one_shard_commands` has the same subcommands for nodes with the store. `cluster_commands` says how changes are
+checked (NODESCONF 3.3).
 """
 
 from __future__ import annotations

@@ -1,10 +1,8 @@
-"""Counts the time in which all members were down toward each time to live (PROTOCOL 16).
+"""Counts the time in which all members were down toward each time to live (PROTOCOL 16.1).
 
-Each mark of `ages` also stores the wall time at which the cluster's clock was 0, as a quorum of clocks confirms it. A
-new leader compares that with their present time. It deletes the overdue keys, and reads wait until it has done so.
-
-A key must have a time once its write returns. So a writer asks for a mark, and waits for it. The leader then *promises*
-frequent marks for a while. A write after such a mark need not wait, because it can't be much younger than the last one.
+A key must have a time once its write returns. So a writer asks for a mark of `ages`, and waits for it. The leader then
+*promises* frequent marks for a while. A write after such a mark need not wait, because it can't be much younger than
+the last one.
 """
 
 from __future__ import annotations
