@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from raftfast.testing import Faults, Simulation
+from raftfast.testing import Faults
+from strict import StrictSimulation
 
 Table = runpy.run_path(str(Path(__file__).parents[2] / "examples" / "sqlite_table.py"))["Table"]
 
@@ -38,7 +39,9 @@ def some_rows(rng: random.Random) -> bytes:
 @pytest.mark.medium
 def test_table_survives_the_simulator(tmp_path: Path) -> None:
     faults = Faults(crash=0.5, compact=0.5)
-    Simulation(1, 3, state_machine=partial(new_table, tmp_path), command=some_rows, digest=digest, faults=faults).run()
+    StrictSimulation(
+        1, 3, state_machine=partial(new_table, tmp_path), command=some_rows, digest=digest, faults=faults
+    ).run()
 
 
 def test_snapshot_lacks_later_commands_and_restore_replaces_all_rows(tmp_path: Path) -> None:

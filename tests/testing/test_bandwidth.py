@@ -8,6 +8,7 @@ import pytest
 
 from raftfast.config import Config
 from raftfast.testing import CALM, SimulatedNode, Simulation
+from strict import StrictSimulation
 
 PATIENT = Config(node_timeout=10.0)
 """No link is silent for long enough to be closed."""
@@ -15,7 +16,7 @@ PATIENT = Config(node_timeout=10.0)
 
 def formed() -> tuple[Simulation, SimulatedNode, SimulatedNode]:
     """Returns a cluster, its leader and a follower."""
-    simulation = Simulation(1, 3, config=PATIENT, faults=CALM, keep=100_000)
+    simulation = StrictSimulation(1, 3, config=PATIENT, faults=CALM, keep=100_000)
     simulation.form()
     simulation.run_for(1.0)
     leader = simulation.leader()
@@ -112,4 +113,4 @@ def test_clock_runs_in_the_process_that_replaces_a_starved_one() -> None:
 @pytest.mark.raft_seeds(1)
 def test_slow_links_and_starved_processes_break_no_invariant(raft_seed: int) -> None:
     faults = replace(CALM, slow_link=0.5, starve=0.3, crash=0.1, partition=0.1, trim=0.3, message_chaos=0.02)
-    Simulation(raft_seed, 3, faults=faults, keep=100).run(15.0)
+    StrictSimulation(raft_seed, 3, faults=faults, keep=100).run(15.0)

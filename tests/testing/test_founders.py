@@ -18,6 +18,7 @@ from raftfast.messages import AppendEntries
 from raftfast.records import Address, HardState
 from raftfast.testing import CALM, SimulatedNode, Simulation
 from raftfast.testing.faults import founding
+from strict import StrictSimulation
 
 A, B, C, OTHER = (f"{number:040x}" for number in range(1, 5))
 
@@ -33,7 +34,7 @@ def view(*members: ClusterMember, silent: tuple[str, ...] = ()) -> LeaderView:
 
 
 def simulated(**arguments: int) -> Simulation:
-    return Simulation(1, 3, config=SETTINGS, faults=CALM, by_name=True, **arguments)
+    return StrictSimulation(1, 3, config=SETTINGS, faults=CALM, by_name=True, **arguments)
 
 
 def is_formed(simulation: Simulation) -> bool:
@@ -60,7 +61,7 @@ def test_cluster_is_founded_only_when_all_names_are_there() -> None:
 
 def test_founding_adds_all_names_even_if_not_all_can_be_voters() -> None:
     settings = Config(node_timeout=1.0, max_voters=3)
-    simulation = Simulation(1, 5, config=settings, faults=CALM, by_name=True)
+    simulation = StrictSimulation(1, 5, config=settings, faults=CALM, by_name=True)
     assert simulation.run_until(lambda: is_formed(simulation), 10.0)
     member = simulation.nodes[0].member
     assert member is not None

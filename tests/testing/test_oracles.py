@@ -9,9 +9,10 @@ import pytest
 from raftfast.core.metadata.entries import NodeForget, NodeJoin, SetReplicaOf
 from raftfast.core.metadata.session_table import CLOSING, SessionTable, stamped_id
 from raftfast.core.metadata.state import ClusterState
-from raftfast.testing import CALM, Simulation, SimulationFailure
-from raftfast.testing.checks.invariants import ClusterTruth
-from raftfast.testing.checks.oracles import SessionOracle, ShardOracle
+from raftfast.testing import CALM, SimulationFailure
+from strict import StrictSimulation
+from strict.checks import StrictTruth
+from strict.oracles import SessionOracle, ShardOracle
 
 ME, FOUNDER, SHARD, CLUSTER = (f"{number:040x}" for number in (1, 2, 11, 12))
 
@@ -38,7 +39,7 @@ def test_shard_oracle_accepts_a_new_primary_for_a_replica_within_its_shard() -> 
 
 def test_node_that_joins_again_with_its_old_id_no_longer_counts_as_forgotten() -> None:
     """Otherwise the simulator would wipe it. A new node that was forgotten before it took part keeps its id."""
-    truth = ClusterTruth(max_sessions=3)
+    truth = StrictTruth(max_sessions=3)
     join = NodeJoin(ME, address(1, SHARD), False)
     for index, entry in enumerate((NodeJoin(FOUNDER, address(2, CLUSTER), True), join, NodeForget(ME, 0)), 1):
         truth.learn_committed(index, b"1 " + entry.encode(), 1)
@@ -63,7 +64,7 @@ def test_session_oracle_and_table_agree_on_a_stamp_that_was_ahead_of_the_log(las
 
 @pytest.mark.parametrize("was_committed", [False, True])
 def test_lone_node_may_begin_its_log_again_only_if_it_has_committed_nothing(was_committed: bool) -> None:
-    simulation = Simulation(1, 1, faults=CALM)
+    simulation = StrictSimulation(1, 1, faults=CALM)
     (node,) = simulation.nodes
     node.start()
     assert simulation.run_until(lambda: node.disk.stored is not None, 5.0)
@@ -79,7 +80,7 @@ def test_lone_node_may_begin_its_log_again_only_if_it_has_committed_nothing(was_
 
 
 def test_first_entry_of_a_lone_node_is_remembered_once_it_is_stored() -> None:
-    simulation = Simulation(1, 1, faults=CALM)
+    simulation = StrictSimulation(1, 1, faults=CALM)
     (node,) = simulation.nodes
     node.start()
     assert simulation.run_until(lambda: node.disk.last_index > 0, 5.0)

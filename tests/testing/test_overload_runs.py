@@ -21,15 +21,16 @@ from raftfast.core.consensus.following import FollowerRules
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.member import Member
 from raftfast.runtime.facts import NodeFacts
-from raftfast.testing import CALM, Faults, SimulatedNode, Simulation, SimulationFailure
+from raftfast.testing import CALM, Faults, SimulatedNode, SimulationFailure
 from scenarios.client_runs import CHEAP_MARK
 from scenarios.overload import Overload, _command
+from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium
 
 
 def test_commands_take_virtual_time_and_timers_run_between_them() -> None:
-    simulation = Simulation(1, config=Config(node_timeout=1.0), faults=CALM)
+    simulation = StrictSimulation(1, config=Config(node_timeout=1.0), faults=CALM)
     simulation.form()
     leader = simulation.leader()
     leader.command_seconds = 0.3
@@ -43,7 +44,7 @@ def test_commands_take_virtual_time_and_timers_run_between_them() -> None:
 
 
 def test_slow_burst_after_cheap_ones_has_no_unknown_outcome() -> None:
-    simulation = Simulation(1, config=Config(node_timeout=1.0), faults=CALM)
+    simulation = StrictSimulation(1, config=Config(node_timeout=1.0), faults=CALM)
     simulation.form()
     for seconds, count in [(1e-6, 100)] * 3 + [(0.003, 700)]:
         for node in simulation.nodes:
@@ -70,7 +71,7 @@ def test_hundreds_of_earlier_cheap_commands_do_not_hide_a_slow_burst(seed: int) 
 
 
 def test_fault_slows_commands_and_the_cluster_recovers() -> None:
-    simulation = Simulation(1, faults=Faults(overload=1.0))
+    simulation = StrictSimulation(1, faults=Faults(overload=1.0))
     simulation.run(6.0)
     assert max(node.processor_clock() for node in simulation.nodes) > 1.0
 

@@ -11,8 +11,9 @@ from raftfast.errors import InvariantViolation
 from raftfast.hot import nodesconf_file
 from raftfast.hot.nodesconf_filled import BLANK
 from raftfast.records import HardState, NodeRecord, StoredState
-from raftfast.testing import CALM, Simulation, SimulationFailure
+from raftfast.testing import CALM, SimulationFailure
 from raftfast.testing.world import simulated_disk
+from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium
 
@@ -25,7 +26,7 @@ def command(rng: Random) -> bytes:
 
 
 def power_cuts_of_a_run(seed: int) -> int:
-    simulation = Simulation(seed, 3, command=command, faults=FAULTS, keep=100)
+    simulation = StrictSimulation(seed, 3, command=command, faults=FAULTS, keep=100)
     simulation.run(12.0)
     return sum(node.disk.power_cuts for node in simulation.nodes)
 

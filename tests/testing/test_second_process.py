@@ -10,7 +10,8 @@ import threading
 import pytest
 
 import raftfast
-from raftfast.testing import Simulation, SimulationFailure
+from raftfast.testing import SimulationFailure
+from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium
 
@@ -68,11 +69,11 @@ def numbers(rng) -> bytes:
 )
 def test_simulator_detects_commands_that_depend_on_the_process(kind, reason) -> None:
     with pytest.raises(SimulationFailure, match=reason):
-        Simulation(1, 3, state=kind).run()
+        StrictSimulation(1, 3, state=kind).run()
 
 
 def test_the_failure_names_the_first_command_that_differs() -> None:
-    simulation = Simulation(5, 3, state=Late, command=numbers)
+    simulation = StrictSimulation(5, 3, state=Late, command=numbers)
     with pytest.raises(SimulationFailure) as caught:
         simulation.run(30.0)
     assert simulation.cluster_id is not None
@@ -82,7 +83,7 @@ def test_the_failure_names_the_first_command_that_differs() -> None:
 
 def test_second_process_also_applies_the_commands_of_an_update() -> None:
     with pytest.raises(SimulationFailure, match="a second process, with another hash seed, have different states"):
-        Simulation(1, 3, state=HashesNow, updated_from=Hashes).run()
+        StrictSimulation(1, 3, state=HashesNow, updated_from=Hashes).run()
 
 
 def test_classes_defined_in_a_function_are_also_compared(recwarn) -> None:
@@ -100,7 +101,9 @@ def test_classes_defined_in_a_function_are_also_compared(recwarn) -> None:
             Local.__init__(self, int(b"".join(pieces) or b"3"))
 
     for factor in (1, 1000):
-        simulation = Simulation(1, 3, state_machine=lambda: Local(3), command=lambda rng: b"%d" % rng.randrange(9))
+        simulation = StrictSimulation(
+            1, 3, state_machine=lambda: Local(3), command=lambda rng: b"%d" % rng.randrange(9)
+        )
         if factor == 1:
             simulation.run()
         else:
@@ -117,7 +120,7 @@ def test_warning_tells_why_the_second_process_cannot_create_a_state() -> None:
             return Sound()
 
     with pytest.warns(UserWarning, match=r"can't create this state machine \(cannot pickle '_thread.lock' object\)"):
-        Simulation(1, 3, state=new).run()
+        StrictSimulation(1, 3, state=new).run()
 
 
 @pytest.mark.slow

@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 
 from raftfast import Config
-from raftfast.testing import CALM, Simulation
+from raftfast.testing import CALM
 from raftfast.testing.world.process import _Driver
 from scenarios.runs import without_steady_path
 from steady_events import count_steady_events
+from strict import StrictSimulation
 
 
 @pytest.mark.slow
@@ -32,7 +33,7 @@ def test_simulation_uses_the_steady_path_unless_it_is_turned_off(
     faults = replace(CALM, crash=0.05, cut=0.1)
     for seed in range(4):  # each run draws how busy its clients are
         with without_steady_path() if whole_turns else nullcontext():
-            Simulation(seed, 3, config=Config(node_timeout=1.0), faults=faults, keep=10).run(10.0)
+            StrictSimulation(seed, 3, config=Config(node_timeout=1.0), faults=faults, keep=10).run(10.0)
     print(turns, dict(steps))
     if whole_turns:
         assert not steps

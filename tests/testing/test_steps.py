@@ -17,6 +17,7 @@ from raftfast.testing import CALM, Faults, SimulatedNode, Simulation, Simulation
 from raftfast.testing.checks.workload import Operation
 from raftfast.testing.world.network import End
 from raftfast.testing.world.simulated_disk import SimulatedDisk
+from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium
 
@@ -27,7 +28,7 @@ def formed(
     seed: int = 1, nodes: int = 3, faults: Faults = CALM
 ) -> tuple[Simulation, SimulatedNode, list[SimulatedNode]]:
     """Returns a cluster, its leader, and the other nodes."""
-    simulation = Simulation(seed, nodes, config=SETTINGS, faults=faults)
+    simulation = StrictSimulation(seed, nodes, config=SETTINGS, faults=faults)
     simulation.form()
     leader = simulation.leader()
     assert leader is not None
@@ -129,7 +130,7 @@ def test_uncommitted_entries_are_not_copied_again_with_each_commit(monkeypatch: 
         rewrite(disk, *args, **kwargs)
         copied += len(disk.lines) if disk is leader.disk else 0
 
-    simulation = Simulation(1, 2, config=replace(SETTINGS, rewrite_min_bytes=1000, rewrite_factor=0.1))
+    simulation = StrictSimulation(1, 2, config=replace(SETTINGS, rewrite_min_bytes=1000, rewrite_factor=0.1))
     simulation.form()
     leader = next(node for node in simulation.nodes if leads(node))
     monkeypatch.setattr(SimulatedDisk, "rewrite", counting)

@@ -12,10 +12,11 @@ from pydantic import BaseModel, Field
 
 import raftfast
 from raftfast import State
-from raftfast.testing import Simulation, SimulationFailure
+from raftfast.testing import SimulationFailure
 from raftfast.testing.user_state.random_commands import commands_of
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router
+from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium
 
@@ -81,16 +82,16 @@ def test_each_run_names_the_model_that_it_cannot_draw(caplog: pytest.LogCaptureF
     for seed in (1, 2):
         caplog.clear()
         with pytest.raises(SimulationFailure, match="AssertionError"):
-            Simulation(seed, 3, state=Exchange).run()
+            StrictSimulation(seed, 3, state=Exchange).run()
         assert caplog.text.count("can't draw a valid Order") == 1
         assert "Deposit" not in caplog.text
 
 
 def test_state_without_commands_is_refused_with_a_reason() -> None:
     with pytest.raises(TypeError, match="a state of its own: pass the class, state=Bank"):
-        Simulation(1, state=Bank())  # type: ignore[arg-type]
+        StrictSimulation(1, state=Bank())  # type: ignore[arg-type]
     with pytest.raises(ValueError, match="this state has no commands"):
-        Simulation(1, state=State)
+        StrictSimulation(1, state=State)
 
 
 @pytest.mark.raft_seeds(1)
@@ -110,7 +111,7 @@ def test_typed_state_runs_without_further_arguments(raft_sim) -> None:
 )
 def test_simulator_detects_mistakes_in_a_typed_state(kind: type[State], reason: str) -> None:
     with pytest.raises(SimulationFailure, match=reason):
-        Simulation(1, 3, state=kind).run()
+        StrictSimulation(1, 3, state=kind).run()
 
 
 @pytest.mark.raft_seeds(1)

@@ -8,9 +8,9 @@ import pytest
 from user_pytest import UserPytest
 
 from raftfast import LargeDict, State, command
-from raftfast.testing import Simulation
 from raftfast.testing.user_state.watched_machine import Watch, WatchedMachine
 from raftfast.typed.router import OWN, Router
+from strict import StrictSimulation
 
 ERRORS = {kind.__name__: kind for kind in (AttributeError, NameError, UnboundLocalError, TypeError, ValueError)}
 
@@ -74,7 +74,7 @@ def test_simulator_reports_a_declared_error_after_a_change() -> None:
         commands = [Bank.move.encode(source, target), Bank.careful_move.encode(source, target), Bank.note.encode("a")]
         return rng.choice([*commands, Bank.open.encode(rng.choice("ab"))])
 
-    simulation = Simulation(1, 3, state=Bank, command=a_command)
+    simulation = StrictSimulation(1, 3, state=Bank, command=a_command)
     simulation.run(2.0)
     assert simulation.checks.warnings.keys() == {("Bank.move", KeyError), ("Bank.note", ValueError)}
     assert simulation.checks.warnings["Bank.move", KeyError].startswith(

@@ -29,6 +29,7 @@ from raftfast.core.metadata.entries import DelVoter
 from raftfast.core.metadata.session_table import EntryStatus
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.testing import CALM, Faults, Simulation
+from strict import StrictSimulation
 
 PAUSES = replace(CALM, pause=0.5, clock_drift=0.2)
 WORLDS: dict[str, tuple[Faults, Config, int]] = {
@@ -50,13 +51,13 @@ pytestmark = [pytest.mark.medium, pytest.mark.raft_seeds(1)]
 @pytest.mark.parametrize("name", WORLDS)
 def test_many_faults_break_no_invariant(name: str, raft_seed: int) -> None:
     faults, settings, nodes = WORLDS[name]
-    Simulation(raft_seed, nodes, config=settings, faults=faults, keep=100).run(duration=25.0)
+    StrictSimulation(raft_seed, nodes, config=settings, faults=faults, keep=100).run(duration=25.0)
 
 
 @pytest.fixture
 def simulation(raft_seed: int) -> Simulation:
     """Three voters without faults. Each has an open session."""
-    simulation = Simulation(raft_seed, config=Config(node_timeout=1.0), faults=CALM)
+    simulation = StrictSimulation(raft_seed, config=Config(node_timeout=1.0), faults=CALM)
     simulation.form()
     writes = [simulation.propose(node, b"r0 old") for node in simulation.nodes]
     simulation.run_for(2.0)

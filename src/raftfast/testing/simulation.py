@@ -24,8 +24,7 @@ from raftfast.typed.command_code import check_deterministic
 from raftfast.typed.state.state import State
 
 from .checks import catching_up
-from .checks.invariants import Checks, MachineWatch
-from .checks.oracles import BrokenInvariant
+from .checks.invariants import BrokenInvariant, Checks, MachineWatch
 from .checks.workload import Barrier, ChangeRequest, Operation, Workload, default_command
 from .faults import disk_sizes
 from .faults.founding import disturb_founding
@@ -88,7 +87,7 @@ class Simulation:
     - `keep`: the number of trace lines to keep.
     - `again`: what a failure says about how to repeat the run.
 
-    A run checks the rules of Raft and the guarantees of raftfast, and this about your state:
+    A run checks Raft's safety rules, that calls are linearizable, that the cluster recovers, and this about your state:
 
     - All nodes give the same answer to each command. They have the same state at the end and after each `restore`.
       Small states are compared in between too.
@@ -156,7 +155,7 @@ class Simulation:
         self.timeline = Timeline()
         self.trace: Trace = Trace(keep)
         self.nodes: list[SimulatedNode] = []
-        self.checks: Checks = self._checks_class(self.nodes, self.config.max_sessions, one_cluster=bool(listed))
+        self.checks: Checks = self._checks_class(self.nodes, one_cluster=bool(listed))
         self.network = Network(self.timeline, self.rng, self.faults)
         self.network.codec = self.rng.random() < 0.1
         self.workload = Workload(self, command)
@@ -239,8 +238,7 @@ class Simulation:
         `duration` is how many seconds of virtual time the faults last; by default it is random.
         """
         timeout = self.config.node_timeout
-        has_slow_links = self.faults.slow_link > 0
-        has_full_disks = self.faults.full_disk > 0
+        faults = self.faults
         if self.new_machine is not None:
             second_process.start()  # it gets ready meanwhile
         self.form()
@@ -257,14 +255,15 @@ class Simulation:
             self._update.finish()
         self.run_for(timeout * self.rng.random())
         self.workload.end()
-        if has_slow_links:
-            self._wait_for_convergence()
-            catching_up.return_over_slow_link(self)
-        if has_full_disks:
+        self._check_healed(faults)
+        self.converge()
+
+    def _check_healed(self, faults: Faults) -> None:
+        """Runs the checks that need a healthy cluster. `faults` are those that the run had."""
+        if faults.full_disk > 0:
             self._wait_for_convergence()
             with _FailureReport(self):
-                disk_sizes.check_shortages(self)
-        self.converge()
+                disk_sizes.check_shortage(self)
 
     def form(self) -> None:
         """Forms one cluster of all nodes. With `by_name` the nodes do it themselves, else they MEET each other."""

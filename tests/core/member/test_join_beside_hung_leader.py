@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftfast import Config
-from raftfast.testing import Faults, Simulation
+from raftfast.testing import Faults
+from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium
 
@@ -13,7 +14,7 @@ T = 1.0
 
 
 def test_leader_with_a_hung_disk_hands_over_if_a_new_member_needs_its_snapshot() -> None:
-    simulation = Simulation(1, 3, config=Config(node_timeout=T), faults=Faults(), by_name=True)
+    simulation = StrictSimulation(1, 3, config=Config(node_timeout=T), faults=Faults(), by_name=True)
     simulation.form()
     leader = simulation.leader()
     assert leader is not None

@@ -19,8 +19,9 @@ from raftfast.node import digest
 from raftfast.node.digest import digest_steps
 from raftfast.runtime import procedures
 from raftfast.runtime.snapshots.compaction import Reason
-from raftfast.testing import CALM, Cluster, Simulation, SimulationFailure
+from raftfast.testing import CALM, Cluster, SimulationFailure
 from raftfast.typed.router import Router
+from strict import StrictSimulation
 from wiring import Commands, Host, Wiring
 
 
@@ -267,7 +268,7 @@ class Strict(Counting):
 
 
 def simulate_backup_during_compaction() -> None:
-    simulation = Simulation(1, 1, state_machine=Strict, command=lambda rng: b"x", faults=CALM)
+    simulation = StrictSimulation(1, 1, state_machine=Strict, command=lambda rng: b"x", faults=CALM)
     simulation.form()
     (node,) = simulation.nodes
     for _ in range(2):

@@ -23,10 +23,10 @@ from raftfast.core.metadata.members import ClusterMember
 from raftfast.errors import RaftError
 from raftfast.node.cluster_calls import MembershipCalls
 from raftfast.runtime.engine import Engine
-from raftfast.testing.checks.oracles import BrokenInvariant
+from raftfast.testing import BrokenInvariant
 from raftfast.testing.machine import Registers
-from raftfast.testing.simulation import Simulation
 from raftfast.testing.world.settings import draw_config, draw_faults
+from strict import StrictSimulation
 
 from .change_history import ChangeCall, Goal, Loss, check_history
 from .loop import NodeLoop
@@ -205,7 +205,7 @@ class Administrators:
         rng = Random(seed)
         # Only the administrators change the cluster, and links keep the order of their messages, as TCP does.
         faults = replace(draw_faults(rng), entry=0, voter_change=0, forget=0, reset=0, wipe=0, message_chaos=0)
-        self.simulation = Simulation(
+        self.simulation = StrictSimulation(
             seed,
             nodes,
             state_machine=Registers if seed % 2 or nodes == 1 else None,

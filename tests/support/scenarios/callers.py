@@ -21,6 +21,7 @@ from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock, singleton
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import TABLES
+from strict import StrictSimulation
 
 from .guarded_data import GuardedData
 from .job_callers import QUEUES, JobCallers
@@ -55,7 +56,7 @@ class Callers:
         faults = draw_faults(rng)
         config = replace(draw_config(rng), max_sessions=10_000)  # no session expires, so no command is applied twice
         self.model = model = Model((*QUEUES, QUEUE, LEASED_QUEUE), lambda: self.simulation.timeline.now, 1 + _DRIFT)
-        self.simulation: Simulation = Simulation(
+        self.simulation: Simulation = StrictSimulation(
             seed,
             nodes,
             state_machine=ModelledRouters(model),

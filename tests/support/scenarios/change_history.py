@@ -35,7 +35,7 @@ from raftfast.core.metadata.entries import (
 )
 from raftfast.core.metadata.state import ClusterState, VerdictKind
 from raftfast.errors import RaftError
-from raftfast.testing.checks.oracles import BrokenInvariant
+from raftfast.testing import BrokenInvariant
 
 __all__ = ["ChangeCall", "Goal", "Loss", "check_history"]
 

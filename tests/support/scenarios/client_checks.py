@@ -9,9 +9,10 @@ from typing import NamedTuple
 
 from raftfast.core.member import Member
 from raftfast.messages import AppendEntries, Message, Module
-from raftfast.testing.checks.invariants import Checks, ClusterTruth
-from raftfast.testing.checks.readiness import ReadinessCheck, _Contact
+from raftfast.testing.checks.invariants import ClusterTruth
 from raftfast.testing.world.process import SimulatedNode
+from strict import StrictChecks
+from strict.readiness import ReadinessCheck, _Contact
 
 __all__ = ["ClientChecks", "FormerCopy", "MemberReadiness"]
 
@@ -81,11 +82,11 @@ class MemberReadiness(ReadinessCheck):
             heard.popleft()
 
 
-class ClientChecks(Checks):
+class ClientChecks(StrictChecks):
     """Judges a process that has the copy of an abandoned history by that history."""
 
-    def __init__(self, nodes: list[SimulatedNode], max_sessions: int, *, one_cluster: bool = False) -> None:
-        super().__init__(nodes, max_sessions, one_cluster=one_cluster)
+    def __init__(self, nodes: list[SimulatedNode], *, one_cluster: bool = False) -> None:
+        super().__init__(nodes, one_cluster=one_cluster)
         self.readiness = MemberReadiness()
         self.former_truths: dict[int, ClusterTruth] = {}
         """The history that a restore has abandoned, by the number of each client that still has it."""

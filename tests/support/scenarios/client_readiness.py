@@ -9,8 +9,8 @@ from raftfast.core.member import FeedClient
 from raftfast.core.replication.feed_messages import OFFER, POLL, FeedOffer
 from raftfast.messages import Message, Module
 from raftfast.runtime.ready import is_ready
-from raftfast.testing.checks.oracles import BrokenInvariant
-from raftfast.testing.checks.readiness import MARGIN
+from raftfast.testing import BrokenInvariant
+from strict.readiness import MARGIN
 
 from .client_checks import MemberReadiness
 

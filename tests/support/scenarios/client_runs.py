@@ -17,6 +17,7 @@ from raftfast.testing.simulation import Simulation
 from raftfast.testing.user_state.watched_machine import WatchedMachine
 from raftfast.testing.world.network import End
 from raftfast.testing.world.process import SimulatedNode
+from strict import StrictNode, StrictSimulation
 
 from .client_checks import ClientChecks
 from .client_readiness import ClientReadinessCheck
@@ -33,7 +34,7 @@ CHEAP_MARK = b"(cheap)"
 """A command that contains this stays cheap while all others are slow."""
 
 
-class _Process(SimulatedNode):
+class _Process(StrictNode):
     """A process that a client may become, and that may end because of a restore. Its supervisor starts it again."""
 
     simulation: ClientSimulation
@@ -152,7 +153,7 @@ class SimulatedClient(_Process):
         return False
 
 
-class ClientSimulation(Simulation):
+class ClientSimulation(StrictSimulation):
     """A simulation with clients. They make calls and suffer faults. A node often restarts by a client's take-over.
 
     In half of the runs, operators restore the cluster.
@@ -168,7 +169,6 @@ class ClientSimulation(Simulation):
         super().__init__(seed, nodes, **options)
         self._client_count = clients
         self._has_restores = False
-        self.again = options.get("again") or f"Client{self.again}"
 
     def _new_node(self) -> SimulatedNode:
         self.nodes.append(_Process(self, self.nodes[-1].number + 1 if self.nodes else 1))

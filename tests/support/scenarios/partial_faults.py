@@ -13,9 +13,9 @@ from typing import cast
 from raftfast.config import Config
 from raftfast.core.member import Member, StoreJob
 from raftfast.runtime.ready import is_ready, waits_for
-from raftfast.testing.simulation import Simulation
 from raftfast.testing.world.process import SimulatedNode
 from raftfast.testing.world.settings import Faults
+from strict import StrictSimulation
 
 __all__ = ["PartialFaults"]
 
@@ -34,7 +34,7 @@ class PartialFaults:
 
     def __init__(self, seed: int, nodes: int = 3, *, keep: int = 400) -> None:
         """Takes the seed and the number of nodes, at least 3. `keep` is the number of trace lines to keep."""
-        self.simulation = Simulation(
+        self.simulation = StrictSimulation(
             seed,
             nodes,
             config=Config(node_timeout=1.0, max_voters=nodes, max_log_bytes=_MAX_BYTES, max_pending_bytes=_MAX_BYTES),

@@ -20,8 +20,8 @@ from raftfast.node.restore import renumbered, restored_state
 from raftfast.records import Address
 from raftfast.runtime.storage import BackupHead
 from raftfast.testing.checks.invariants import BrokenInvariant, ClusterTruth
-from raftfast.testing.checks.oracles import ShardOracle
 from raftfast.testing.world.simulated_disk import SimulatedDisk
+from strict.oracles import ShardOracle
 
 from .client_checks import FormerCopy
 

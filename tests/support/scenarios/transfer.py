@@ -15,12 +15,11 @@ from typing import Any, NamedTuple, cast
 from raftfast.config import Config
 from raftfast.core.member import Member
 from raftfast.messages import Message, SnapshotPiece
-from raftfast.testing.checks.invariants import Checks
-from raftfast.testing.simulation import Simulation
 from raftfast.testing.world.network import End
 from raftfast.testing.world.process import SimulatedNode
 from raftfast.testing.world.settings import Faults
 from raftfast.testing.world.simulated_disk import DiskFault, SimulatedDisk
+from strict import StrictChecks, StrictSimulation
 
 __all__ = ["Settings", "Situation", "Transfer"]
 
@@ -97,7 +96,7 @@ def _grow_within_quota(disk: SimulatedDisk, size: int, nbytes: int) -> None:
     disk.require_space(nbytes)
 
 
-class _CountingChecks(Checks):
+class _CountingChecks(StrictChecks):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self.piece_bytes = Counter[int]()
@@ -109,7 +108,7 @@ class _CountingChecks(Checks):
         super().message_sent(node, end, message)
 
 
-class _Cluster(Simulation):
+class _Cluster(StrictSimulation):
     _checks_class = _CountingChecks
 
 

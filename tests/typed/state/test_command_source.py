@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 
 import raftfast
-from raftfast.testing import Cluster, Simulation
+from raftfast.testing import Cluster
 from raftfast.typed.command_code import CommandCode, refuse_nondeterministic
 from raftfast.typed.router import Router
+from strict import StrictSimulation
 from written_releases import Releases
 
 SHOP = """
@@ -246,7 +247,7 @@ async def test_clusters_of_tests_fail_without_a_call(shop) -> None:
     with pytest.raises(TypeError, match=r"Shop\.run uses `time\.time`"):
         await Cluster(1, state=kind).start()
     with pytest.raises(TypeError, match=r"Shop\.run uses `time\.time`"):
-        Simulation(1, state=kind)
+        StrictSimulation(1, state=kind)
 
 
 def code_of(kind: Any) -> CommandCode:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftfast.core.consensus.voters import is_majority
 from raftfast.core.member import Member
 from raftfast.core.metadata.snapshot_format import node_lines
 from raftfast.runtime.ready import is_ready
@@ -23,45 +22,12 @@ _DIAL_SECONDS = 1.0
 _FRAME_BYTES = 100
 """About what a frame has in addition to its entries, or to its piece of a snapshot."""
 
-_MIN_BYTES_PER_TIMEOUT = 10_000
-"""On a slower link, the heartbeats would take more of the bandwidth than the allowance covers."""
-
 
 class _Work(NamedTuple):
     """The bytes that a leader must send to a member. Small windows make many round trips."""
 
     nbytes: float
     round_trips: float
-
-
-def return_over_slow_link(simulation: Simulation) -> None:
-    """Stops a follower of a healthy cluster during writes, and checks that it then catches up over a slow link."""
-    rng = simulation.rng
-    config = simulation.config
-    timeout = config.node_timeout
-    leader = simulation.leader()
-    if leader is None or leader.member is None:
-        return
-    voters = leader.member.raft.voters
-    spare = [node for node in simulation.nodes if node is not leader and is_majority(voters, voters - {node.node_id})]
-    if not spare:
-        return
-    node = rng.choice(spare)
-    if rng.random() < 0.5:
-        node.now(node.compact)
-        simulation.run_for(config.heartbeat_interval)
-    node.crash()
-    simulation.workload.begin(10 / timeout)
-    simulation.run_for(min(timeout, config.replace_timeout / 4) * rng.uniform(0.5, 2.0))
-    simulation.workload.end()
-    if rng.random() < 0.7:
-        leader.now(leader.trim)
-    simulation.run_for(config.heartbeat_interval)
-    node.start()
-    nbytes = _work(simulation, leader.member, node.disk.last_index).nbytes
-    simulation.throttle(node, max(nbytes / rng.uniform(1.0, 4.0), _MIN_BYTES_PER_TIMEOUT) / timeout)
-    wait_for(simulation, node)
-    simulation.heal()
 
 
 def wait_for(simulation: Simulation, node: SimulatedNode) -> None:

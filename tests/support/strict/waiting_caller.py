@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from raftfast.runtime.driver import Driver
-
-from .oracles import BrokenInvariant
+from raftfast.testing import BrokenInvariant
 
 _PERIOD = 200
 _WATCHED_READS = 30

@@ -10,9 +10,8 @@ from raftfast.core.member import Member
 from raftfast.core.replication.message_table import NO_READ
 from raftfast.messages import AppendEntries, Message, ReadIndexOk
 from raftfast.runtime.ready import is_ready
+from raftfast.testing import BrokenInvariant
 from raftfast.testing.world.process import SimulatedNode
-
-from .oracles import BrokenInvariant
 
 MARGIN = 0.2
 """A member may notice that it is T behind this much earlier or later, as a part of T."""

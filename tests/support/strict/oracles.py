@@ -10,13 +10,10 @@ from collections import OrderedDict
 
 from raftfast.core.metadata.entries import Entry, Failover, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.core.metadata.state import ClusterState
+from raftfast.testing import BrokenInvariant
 
 _Shard = frozenset[tuple[str, str | None]]
 """The members of a shard, each with the id of its primary, or None if it is a primary."""
-
-
-class BrokenInvariant(BaseException):
-    """A rule was broken. This is no Exception, so that no node can handle it as an error of its own and go on."""
 
 
 class SessionOracle:
