@@ -21,8 +21,8 @@ from raftfast.runtime.procedures import Procedure
 from raftfast.runtime.ready import is_ready
 from raftfast.testing.checks.workload import default_command
 from raftfast.testing.machine import Registers
-from raftfast.testing.simulation import Simulation
 from raftfast.testing.world.process import SimulatedNode
+from strict import StrictNode, StrictSimulation
 
 __all__ = ["EPISODES", "Repairs"]
 
@@ -92,7 +92,7 @@ class _Files:
         return name
 
 
-class _Node(SimulatedNode):
+class _Node(StrictNode):
     """Runs what `raftfast.node.divergence` runs on a real node."""
 
     simulation: Repairs
@@ -172,7 +172,7 @@ class _Node(SimulatedNode):
             self._timeline.soon(self.simulation.restart_later, self, self.config.node_timeout)
 
 
-class Repairs(Simulation):
+class Repairs(StrictSimulation):
     """One run. `episodes` are the names of those that follow the faults; by default two are drawn."""
 
     nodes: list[_Node]
