@@ -287,7 +287,7 @@ async def test_event_listener_that_stops_is_removed(tmp_path: Path, pace: int) -
             async with events_of(cluster[0]):
                 for _ in range(pace):
                     await asyncio.sleep(0)
-        assert not cluster[0]._run.subscribers
+        assert not cluster[0]._run.subscribers._queues
 
 
 async def test_transfer_accepts_the_name_of_a_member(tmp_path: Path) -> None:
