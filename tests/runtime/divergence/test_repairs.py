@@ -280,7 +280,8 @@ async def test_what_a_rolled_back_member_loses_does_not_spread_and_is_repaired(f
             await until(lambda: cluster.nodes[1].ready and "bob" in cluster.nodes[1].state.flags)
             assert flag_of(cluster.nodes[1]) == right
         await cluster.restart(cluster.nodes[0])
-        await until(lambda: counted(cluster.nodes))
+        # If it has missed an entry meanwhile, it gets a snapshot without a repair.
+        await until(lambda: counted(cluster.nodes[:1], "snapshots_installed") and cluster.nodes[0].ready)
         assert [flag_of(node) for node in cluster.nodes] == [right] * 3
 
 
