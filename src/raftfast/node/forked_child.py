@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftfast.runtime import libraries
 from raftfast.runtime.engine import Engine
-from raftfast.typed.large_dict.scans import running_loop
+from raftfast.runtime.tasks import running_loop
 from raftfast.typed.shared import Machine
 
 from .process import exiting

@@ -87,3 +87,11 @@ class KeptTask:
         """Ends the task for good."""
         self.is_kept = False
         self.task.cancel()
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Returns the event loop that runs the caller, or None."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
