@@ -87,7 +87,7 @@ class Simulation:
     - `keep`: the number of trace lines to keep.
     - `again`: what a failure says about how to repeat the run.
 
-    A run checks Raft's safety rules, that calls are linearizable, that the cluster recovers, and this about your state:
+    A run checks Raft's safety rules, linearizability and recovery. It also checks your state:
 
     - All nodes give the same answer to each command. They have the same state at the end and after each `restore`.
       Small states are compared in between too.

@@ -1,1 +1,1 @@
-"""The thread of a blocking node, the calls that other threads pass to it, and its rules for the exit and gunicorn."""
+"""Runs a blocking node: its thread, the calls from other threads, the exit, and the forks of gunicorn."""
