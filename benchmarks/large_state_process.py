@@ -3,6 +3,7 @@
 # No postponed annotations: the `State` in this file is made for the class of records that the run has chosen.
 
 import asyncio
+import copy
 import contextlib
 import ctypes
 import dataclasses
@@ -302,8 +303,8 @@ class StateMember(Member):
 
             @raftfast.command
             def put_copies(self, keys: list[key_kind], record: kind) -> None:
-                """Only for a `LargeDict`, which stores a copy for each key."""
-                self.users.update(dict.fromkeys(keys, record))
+                """The record must have no mutable field, because a shared one would keep the values as objects."""
+                self.users.update({key: copy.copy(record) for key in keys})
 
             @raftfast.command
             def delete_and_add(self, key: key_kind, record: kind) -> None:
