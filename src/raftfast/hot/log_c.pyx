@@ -26,6 +26,7 @@ from libc.stdint cimport UINT64_MAX
 from libc.string cimport memchr, memcmp
 
 from raftfast.errors import Compacted, InvariantViolation, Unavailable
+from .log_py import _not_bytes, _overflow_error, _term_error
 
 include "include/log_blocks.pxi"
 
@@ -580,15 +581,3 @@ cdef inline int _term_item(object term, size_t i, uint64_t *result) except -1:
 cdef object _next(uint64_t index):
     """Returns index + 1 as a Python int, because it may be 2**64."""
     return <object>index + 1
-
-
-cdef object _not_bytes(object value, str name):
-    return TypeError(f"{name} must be bytes, not {type(value).__name__}")
-
-
-cdef object _term_error(uint64_t term, uint64_t min_term):
-    return ValueError(f"term {term} is below the previous term, {min_term}")
-
-
-cdef object _overflow_error():
-    return OverflowError("the last index would exceed 2**64 - 1")

@@ -33,23 +33,7 @@ from .nodesconf_lines import flags_of as _flags_of
 from .nodesconf_lines import format_node_line as _format_any_node_line
 from .nodesconf_lines import parse_node_line as _parse_any_node_line
 from .nodesconf_parts import FileParts
-
-__all__ = [
-    "Address",
-    "NodeRecord",
-    "NodesConf",
-    "ParseError",
-    "appended_vars",
-    "crc64",
-    "dump",
-    "format_address",
-    "format_node_line",
-    "log_line",
-    "log_lines",
-    "parse",
-    "parse_address",
-    "parse_node_line",
-]
+from .nodesconf_py import __all__
 
 cdef extern from "Python.h":
     void Py_XDECREF(PyObject *value) noexcept
@@ -58,7 +42,6 @@ cdef extern from "Python.h":
     PyObject *PyUnicode_FromStringAndSize(const char *text, Py_ssize_t size) except NULL
     void *PyUnicode_DATA(PyObject *text) noexcept
     PyObject *PyLong_FromUnsignedLongLong(unsigned long long number) except NULL
-    const char *PyUnicode_AsUTF8AndSize(object text, Py_ssize_t *size) except NULL
     long long PyLong_AsLongLongAndOverflow(object number, int *overflow) except? -1
     unsigned long long PyLong_AsUnsignedLongLong(object number) except? 0xFFFFFFFFFFFFFFFF
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import overload
 
-__all__ = ["LogEntries"]
-
 _Entry = tuple[int, int, bytes]
 
 

@@ -11,19 +11,6 @@ import re
 from collections.abc import Callable
 from typing import Protocol
 
-__all__ = [
-    "BLANK",
-    "MAX_FILLER_BYTES",
-    "SEAL",
-    "SEAL_BYTES",
-    "SECTOR_BYTES",
-    "File",
-    "is_interrupted",
-    "is_seal",
-    "seal",
-    "write_sealed",
-]
-
 Crc64 = Callable[[bytes, int], int]
 
 

@@ -19,26 +19,6 @@ from raftfast.messages import ENTRY_TYPES, RAW_TYPES
 from raftfast.records import SLOTS, Address, NodeRecord
 from raftfast.version import LEVELS
 
-__all__ = [
-    "AUX_FIELDS",
-    "AUX_ORDER",
-    "U64_MAX",
-    "VARS_ORDER",
-    "address_of",
-    "check_u64",
-    "decimal",
-    "entry_line",
-    "flags_column",
-    "flags_of",
-    "format_address",
-    "format_node_line",
-    "node_of",
-    "parse_address",
-    "parse_node_line",
-    "vars_line",
-    "vars_of",
-]
-
 U64_MAX = (1 << 64) - 1
 _MAX_LINE_BYTES = 2 << 20
 _MAX_IP_BYTES = 45

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-__all__ = ["FileParts"]
-
 
 @dataclass(frozen=True, slots=True)
 class FileParts:

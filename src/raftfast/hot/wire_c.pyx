@@ -64,47 +64,7 @@ from raftfast.messages import (
     Welcome,
 )
 from raftfast.messages import ENTRY_TYPES as _ENTRY_TYPES, MAX_ENTRY_BYTES as _MAX_ENTRY_BYTES, RAW_TYPES as _RAW_TYPES
-
-__all__ = [
-    "MAX_FRAME",
-    "AddMe",
-    "AppendEntries",
-    "AppendEntriesAck",
-    "FailoverPaused",
-    "FailoverPrepare",
-    "ForgetVoter",
-    "FrameDecoder",
-    "Hello",
-    "Hi",
-    "InstallSnapshot",
-    "LinkBase",
-    "Meet",
-    "MeetRejected",
-    "Message",
-    "Module",
-    "PreVote",
-    "PreVoteRequest",
-    "Propose",
-    "ProtocolError",
-    "Publish",
-    "ReadIndex",
-    "ReadIndexNo",
-    "ReadIndexOk",
-    "Reject",
-    "Removed",
-    "ReplOffsets",
-    "SnapshotAck",
-    "SnapshotPiece",
-    "TimeoutNow",
-    "TransferLeader",
-    "Unchanged",
-    "Unknown",
-    "Vote",
-    "VoteRequest",
-    "Welcome",
-    "decode",
-    "encode",
-]
+from .wire_py import MAX_FRAME, __all__
 
 cdef extern from "Python.h":
     object PyUnicode_New(Py_ssize_t size, Py_UCS4 greatest)
@@ -121,8 +81,6 @@ cdef extern from "Python.h":
     bint PyUnicode_CheckExact(object value)
     bint PyTuple_CheckExact(object value)
     object PyLong_FromUnsignedLongLong(unsigned long long value)
-
-MAX_FRAME = 16 << 20
 
 cdef enum:
     MAGIC_BYTES = 4  # b"RAFT"
