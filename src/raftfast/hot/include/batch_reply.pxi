@@ -231,7 +231,6 @@ cdef inline _Reply new_reply(object loop):
 
 
 def future_factory(loop):
-    """Returns a function for `Intake.serve` that creates the futures of commands for an event loop."""
     cdef _NewReply factory = _NewReply.__new__(_NewReply)
     factory.loop = loop
     return factory

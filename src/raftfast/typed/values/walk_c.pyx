@@ -34,8 +34,6 @@ include "include/attributes.pxi"
 
 @cython.final
 cdef class Outline:
-    """A shape, prepared for a walk. `outlines` fills it."""
-
     cdef readonly object shape
     cdef public int kind
     cdef public object cls, choose, attributes
@@ -68,8 +66,6 @@ cdef inline tuple untracked(tuple finding):
 
 @cython.final
 cdef class Walk:
-    """Looks once at each part of some values. They must not change meanwhile, and may have any type."""
-
     cdef readonly dict first, deriving
     cdef readonly list shared, odd, keyed, attributes
     cdef readonly bint has_objects
@@ -111,7 +107,6 @@ cdef class Walk:
         return self.reset() if self.first or self.has_findings() else 0
 
     def visit(self, Outline outline not None, tuple path not None, value):
-        """Walks a value that may be held elsewhere too. Returns whether it is mutable, or has a mutable part."""
         self.begin(path)
         try:
             return self.look(outline, value, True)
@@ -119,7 +114,6 @@ cdef class Walk:
             self.is_busy = False
 
     def visit_item(self, Outline outline not None, tuple path not None, dict items not None, key):
-        """Does that for a value of a dict. The reference of that dict does not count."""
         value = items[key]
         self.begin(path)
         try:
@@ -128,7 +122,6 @@ cdef class Walk:
             self.is_busy = False
 
     def are_plain(self, Outline outline not None, dict items not None, bint ignores_attributes=False):
-        """Returns whether a walk of the values of a dict finds nothing. Remembers nothing."""
         self.begin(NO_STEPS)
         try:
             for value in items.values():
@@ -138,10 +131,6 @@ cdef class Walk:
             self.forget()
 
     def can_assign(self, dict constants not None, Outline outline not None, value, dict fields not None):
-        """Returns True if a value is surely valid, is none of the fields, and holds nothing odd and no constant.
-
-        Remembers nothing.
-        """
         if constants and id_of(value) in constants:
             return False
         for each in fields.values():
