@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from metadata_checks import verify_state
 from raftfast.cli import run
 from raftfast.core.member import Origin
 from raftfast.core.metadata.entries import AddVoter, DelVoter, Failover, NodeForget, NodeJoin, SlotChange, parse_entry
@@ -64,7 +65,7 @@ def becomes(conf: NodesConf) -> tuple[ClusterState, set[str]]:
         if isinstance(entry, DelVoter):
             voters.discard(entry.node_id)
             assert voters, "the voters in force are never none"
-    state.verify()
+    verify_state(state)
     return state, voters
 
 

@@ -12,6 +12,7 @@ from unittest import mock
 import pytest
 
 from client_wiring import cluster_with_client
+from metadata_checks import verify_sessions
 from raftfast import CommandFailed, UnknownOutcome
 from raftfast.core.membership.leader import LeaderWork
 from raftfast.core.metadata.session_table import IN_ORDER, SKIPPING, Duplicate, EntryStatus
@@ -238,7 +239,7 @@ def test_table_keeps_the_newest_answers_that_fit(commands: str, kept: list[objec
     table = Sessions(result_bytes=100)
     table.open(ID, 1, 5)
     table.apply_in_order(answer, ID, IN_ORDER + 1, 2, commands.encode().split(), is_awaited)
-    table.verify()
+    verify_sessions(table)
     known = Sessions.decode(table.encode(), result_bytes=100).status_of(ID, IN_ORDER + 1)
     results = batch.unpack_results(known.result, len(kept))
     assert [len(each) if isinstance(each, bytes) else each and type(each) for each in results] == kept
@@ -249,7 +250,7 @@ def test_table_applies_only_the_next_number_and_never_a_skipped_one() -> None:
 
     def apply(number: int) -> object:
         outcome = table.apply_in_order(answer, ID, IN_ORDER + number, table.revision + 2, [b"none"], True)
-        table.verify()
+        verify_sessions(table)
         return outcome
 
     assert apply(1) is EntryStatus.NOT_OPEN

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from metadata_checks import verify_state
 from raftfast.core.metadata.entries import AddVoter, Entry, NodeJoin, SetReplicaOf, SlotChange
 from raftfast.core.metadata.state import ClusterState, VerdictKind
 
@@ -29,7 +30,7 @@ def applied(*entries: Entry, state: ClusterState | None = None) -> ClusterState:
     for index, entry in enumerate(entries, 1):
         verdict = state.apply(index, entry)
         assert verdict.kind is VerdictKind.VALID, (entry, verdict)
-        state.verify()
+        verify_state(state)
     return state
 
 

@@ -12,6 +12,7 @@ from cluster_cases import FREE, SA, SB, SC, A, B, C, join, three
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from metadata_checks import verify_state
 from raftfast.core.metadata.entries import (
     AddVoter,
     DelVoter,
@@ -108,8 +109,8 @@ class Members:
         assert (state != before) == (verdict.kind is VerdictKind.VALID and entry != Noop()), (
             "only VALID changes the state"
         )
-        state.verify()
-        before.verify()
+        verify_state(state)
+        verify_state(before)
         # The log and the state have the same voters (PROTOCOL 8), for each entry that a leader accepts.
         assert state.voters() == (_voters_after(voters, self.index, entry) if verdict.success else voters)
         assert state.voters() or not voters, "the last voter stays"

@@ -11,6 +11,7 @@ from cluster_cases import FREE, SA, SB, SC, SD, SE, A, B, C, D, E, applied, join
 from hypothesis import given
 from hypothesis import strategies as st
 
+from metadata_checks import verify_state
 from raftfast.core.consensus.voters import VoterHistory
 from raftfast.core.metadata.entries import (
     AddVoter,
@@ -149,7 +150,7 @@ def test_entry_gets_the_expected_verdict(name: str, entry: Entry, kind: VerdictK
     if name in ONLY_AS_ADVICE:
         verdict, kind = VALID, VerdictKind.VALID
     assert state.apply(100, entry) == verdict
-    state.verify()
+    verify_state(state)
     assert (state != before) == (kind is VerdictKind.VALID and entry != Noop())
     # A proposal sent twice enters the log twice: the second time it holds, or it is refused, but changes nothing.
     after = state.copy()
@@ -338,7 +339,7 @@ def test_state_is_the_same_after_writing_and_reading_its_node_lines() -> None:
     state = three()
     for records in (state.records(), state.records(myself=A), reversed(state.records())):
         again = ClusterState.from_records(records)
-        again.verify()
+        verify_state(again)
         assert again == state
         assert lines(again) == lines(state)
     assert ClusterState.from_records([]) == EMPTY
@@ -366,7 +367,7 @@ def test_shard_epoch_is_the_greatest_epoch_of_its_primaries() -> None:
 def test_replica_is_moved_to_the_shard_of_its_primary() -> None:
     for order in (1, -1):
         state = ClusterState.from_records([line(A, SA, epoch=3), line(B, SB, "slave", A, epoch=8)][::order])
-        state.verify()
+        verify_state(state)
         assert state.shard_of(B) == SA
         assert state.shard_ids() == [SA]
         assert state.shard_epoch(SA) == 3
@@ -421,8 +422,8 @@ def test_changes_to_a_copy_do_not_reach_the_original() -> None:
     assert state == three()
     assert state.voters() == {A, B}
     assert twin != state
-    state.verify()
-    twin.verify()
+    verify_state(state)
+    verify_state(twin)
 
 
 @pytest.mark.parametrize(
@@ -443,7 +444,7 @@ def test_verify_names_the_broken_rule(break_it: object, number: str) -> None:
     state = three()
     break_it(state)  # type: ignore[operator]
     with pytest.raises(InvariantViolation, match=f"^{number}:"):
-        state.verify()
+        verify_state(state)
 
 
 def test_slot_ranges_are_the_same_after_conversion_to_bits() -> None:
@@ -504,14 +505,14 @@ def test_file_of_valkey_gives_a_valid_state_and_log() -> None:
     conf = nodesconf.parse((VECTORS / "05_raft_full.conf").read_bytes())
     told = json.loads((VECTORS / "05_raft_full.json").read_text())
     state = ClusterState.from_records(conf.nodes)
-    state.verify()
+    verify_state(state)
     assert {shard: state.shard_epoch(shard) for shard in state.shard_ids() if state.shard_epoch(shard)} == (
         told["shard_epochs"]
     )
     for index, _, line in conf.entries:
         verdict = state.apply(index, parse_entry(line.split(b" ", 1)[1]))
         assert verdict.kind is VerdictKind.VALID, (line, verdict)
-        state.verify()
+        verify_state(state)
     lines = node_lines(state)
     members = sorted(state.nodes)
     again = parse_nodes(lines, members[0], members[-1])

@@ -7,6 +7,7 @@ from cluster_cases import FREE, SA, A, B, D, three
 from hypothesis import given
 from hypothesis import strategies as st
 
+from metadata_checks import verify_state
 from raftfast.core.consensus.voters import voter_change
 from raftfast.core.metadata.entries import (
     parse_entry,
@@ -40,7 +41,7 @@ def test_malformed_entry_does_not_change_the_state(kind: bytes, pieces: list[str
         return
     assert entry.encode() == raw
     verdict = state.apply(1, entry)
-    state.verify()
+    verify_state(state)
     assert verdict.kind is VerdictKind.VALID or node_lines(state) == before
 
 

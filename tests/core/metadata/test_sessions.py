@@ -13,6 +13,7 @@ from cluster_cases import A, B, C, D
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from metadata_checks import verify_sessions
 from raftfast.core.metadata.session_table import Duplicate, EntryStatus
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.errors import InvariantViolation, SnapshotError
@@ -78,7 +79,7 @@ def test_command_below_the_window_is_never_applied() -> None:
         sessions.record(A, 2, 4, None)
     sessions.record(A, 1 << 60, 5, b"z")
     assert sessions.status_of(A, 6) is EntryStatus.TOO_OLD
-    sessions.verify()
+    verify_sessions(sessions)
 
 
 def test_oldest_results_are_dropped_if_they_take_too_many_bytes() -> None:
@@ -94,7 +95,7 @@ def test_oldest_results_are_dropped_if_they_take_too_many_bytes() -> None:
     sessions.record(A, 5, 6, b"x" * 10)
     assert sessions.status_of(A, 3) == Duplicate(None, kept=False)
     assert sessions.status_of(A, 5) == Duplicate(b"x" * 10, kept=True)
-    sessions.verify()
+    verify_sessions(sessions)
 
 
 def test_least_recently_used_session_is_closed_first() -> None:
@@ -108,7 +109,7 @@ def test_least_recently_used_session_is_closed_first() -> None:
     assert sessions.open(D, 7)
     assert list(sessions) == [B, C, D]
     assert sessions.status_of(A, 2) is EntryStatus.NOT_OPEN
-    sessions.verify()
+    verify_sessions(sessions)
 
 
 def test_repeated_opening_does_not_reopen_a_closed_session() -> None:
@@ -120,7 +121,7 @@ def test_repeated_opening_does_not_reopen_a_closed_session() -> None:
     for table in (sessions, sessions.copy(), Sessions.decode(sessions.encode(), 4, 100, 1)):
         assert not table.open(A, 4)
         assert table.status_of(A, 1) is EntryStatus.NOT_OPEN
-        table.verify()
+        verify_sessions(table)
 
 
 @pytest.mark.parametrize("limits", [(0, 1, 1), (1, -1, 1), (1, 1, 0), ((1 << 20) + 1, 1, 1)])
@@ -225,11 +226,11 @@ class Both:
             greatest = max((done for done, _ in self.naive.applied[client]), default=0)
             for sequence in range(max(1, greatest - 8), greatest + 3):
                 assert self.table.status_of(client, sequence) == self.naive.status_of(client, sequence)
-        self.table.verify()
+        verify_sessions(self.table)
 
     def end(self) -> None:
         for copied, then in self.copies:
-            copied.verify()
+            verify_sessions(copied)
             assert copied.encode() == then, "a copy does not see what came later"
 
 
@@ -342,7 +343,7 @@ def test_table_that_is_loaded_with_smaller_limits_shrinks() -> None:
     for index, sequence in enumerate((1, 2, 3, 4), 4):
         sessions.record(C, sequence, index, b"x" * sequence)
     small = Sessions.decode(sessions.encode(), window=3, result_bytes=6, max_sessions=2)
-    small.verify()
+    verify_sessions(small)
     assert list(small) == [B, C]
     assert small.status_of(C, 1) is EntryStatus.TOO_OLD
     assert small.status_of(C, 2) == small.status_of(C, 3) == Duplicate(None, kept=False)
@@ -415,7 +416,7 @@ def test_changed_bytes_give_a_valid_table_or_snapshot_error(data: st.DataObject)
         table = Sessions.decode(mutated)
     except SnapshotError:
         return
-    table.verify()
+    verify_sessions(table)
     assert table.encode() == mutated
 
 
@@ -434,4 +435,4 @@ def test_verify_names_the_broken_rule(break_it: object, number: str) -> None:
     sessions = opened(A, B)
     break_it(sessions)  # type: ignore[operator]
     with pytest.raises(InvariantViolation, match=f"^{number}:"):
-        sessions.verify()
+        verify_sessions(sessions)

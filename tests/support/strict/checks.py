@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from dataclasses import dataclass, field
 
+from metadata_checks import verify_sessions, verify_state
 from raftfast.core.consensus import Progress, Standing
 from raftfast.core.consensus.voters import founds_at, voter_change
 from raftfast.core.member import Member, StoreJob
@@ -145,8 +146,8 @@ class StrictChecks(Checks):
 
     def _check_applied(self, node: SimulatedNode, member: Member) -> None:
         """Runs the more expensive checks that depend only on applied entries."""
-        member.state.verify()
-        member.sessions.verify()
+        verify_state(member.state)
+        verify_sessions(member.sessions)
         truth = self.cluster_truth_of(node)
         if truth is None or not member.ahead.index <= member.raft.last_applied == len(truth.committed) - 1:
             return

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, Final
 
-from raftfast.errors import Conflict, EntryError, InvariantViolation, ParseError, Rejected
+from raftfast.errors import Conflict, EntryError, ParseError, Rejected
 from raftfast.hot import nodesconf
 from raftfast.records import Address, NodeRecord
 
@@ -38,7 +38,6 @@ from .members import ClusterMember, bits_of, canonical_address, frozen, member_o
 from .view import ALL_SLOTS, ClusterView, Metadata
 
 _MAX_U64: Final = (1 << 64) - 1
-_ID_LENGTH: Final = 40
 
 
 class VerdictKind(enum.Enum):
@@ -237,23 +236,6 @@ class ClusterState(Metadata):
         state._epochs = epochs
         state._voters = frozenset(member.id for member in state._nodes.values() if member.voter)
         return state
-
-    def verify(self) -> None:
-        """Raises InvariantViolation for the first numbered invariant that is broken. Tests call it."""
-        owned = 0
-        for node_id, member in self._nodes.items():
-            if member.id != node_id or len(node_id) != _ID_LENGTH:
-                raise InvariantViolation(f"1: {member.id} is stored under {node_id}")
-            if owned & member.slot_bits or member.slot_bits & ~ALL_SLOTS:
-                raise InvariantViolation(f"2: {node_id} owns slots of another node, or slots that do not exist")
-            owned |= member.slot_bits
-            primary = member.primary_id
-            if primary is not None and not (self.is_primary(primary) and self.shard_of(primary) == member.shard_id):
-                raise InvariantViolation(f"3: {node_id} is a replica of {primary}, which is not its primary")
-        if set(self._epochs) != {member.shard_id for member in self._nodes.values()}:
-            raise InvariantViolation("4: the shards with an epoch are not the shards with members")
-        if self._voters != {member.id for member in self._nodes.values() if member.voter}:
-            raise InvariantViolation("5: the voters do not match the members' voter flags")
 
 
 # The rules: one function per entry type. Each returns the change or why nothing changes, or raises Rejected. All check
