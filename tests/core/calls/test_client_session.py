@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftfast.core.calls.proposals import ClientSession
+from raftfast.core.calls.pending import ClientSession
 
 
 def test_outstanding_sequence_number_never_leaves_the_window() -> None:

@@ -61,7 +61,7 @@ async def test_order_holds_if_the_member_of_a_client_gives_up_the_oldest_entries
     await prices.propose_for(1.0)
     world.held = lambda sender, to, message: isinstance(message, Propose)
     await run(world, 2.5)
-    assert 0 < len(world["b"].member.proposals.outstanding()) < 10
+    assert 0 < len(list(world["b"].member.proposals.pending)) < 10
     world.kept.clear()
     world.release()
     world.cut_all(world["b"], world["a"])  # it sends the rest again
@@ -87,7 +87,7 @@ async def test_later_commands_go_on_without_those_that_were_given_up(name: str) 
     world.queue.extend(late)
     await run(world, 4)
     assert [int(each) for each in world["a"].machine.applied[1:]] == list(range(0, 21, 2))
-    assert not any(host.member.proposals.outstanding() for host in world.hosts.values())
+    assert not any(list(host.member.proposals.pending) for host in world.hosts.values())
 
 
 @each_proposer

@@ -9,7 +9,7 @@ import pytest
 
 from client_wiring import add_client, cluster_with_client
 from raftfast.config import Config
-from raftfast.core.calls.proposals import ClientSession
+from raftfast.core.calls.pending import ClientSession
 from raftfast.core.metadata.entries import DelVoter
 from raftfast.errors import Dropped, Expired, Rejected, StorageError
 from raftfast.hot import batch

@@ -11,7 +11,8 @@ import pytest
 
 from lone_member import FOUNDER, alone
 from raftfast.config import Config
-from raftfast.core.calls.proposals import ClientSession, Proposals
+from raftfast.core.calls.pending import ClientSession
+from raftfast.core.calls.proposals import Proposals
 from raftfast.core.metadata.entries import NodeFail
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.core.orders import Answer
@@ -336,11 +337,11 @@ def test_each_caller_is_answered_once_and_the_counts_return_to_zero() -> None:
         for _ in range(120):
             life.step()
         proposals = life.table.proposals
-        open_ones = proposals.outstanding()
+        open_ones = list(proposals.pending)
         assert {proposal for proposal in proposals.unsent if proposal.is_open} <= set(open_ones)
         life.table.ignore_pace()
         life.leave()  # this packs all accepted commands into entries
-        open_ones = proposals.outstanding()
+        open_ones = list(proposals.pending)
         assert proposals.intake.count == sum(proposal.count for proposal in open_ones)
         assert proposals.intake.nbytes == sum(proposal.nbytes for proposal in open_ones)
         proposals.fail_all(lambda sent: Dropped("the end"))

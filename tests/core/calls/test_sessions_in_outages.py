@@ -97,7 +97,7 @@ async def test_command_is_not_sent_again_after_its_caller_has_left() -> None:
     await run(world, 1)
     task.cancel()
     await run(world, 4)
-    assert not host.member.proposals.outstanding()
+    assert not list(host.member.proposals.pending)
 
 
 async def test_session_is_closed_once_the_program_has_dropped_it() -> None:

@@ -61,7 +61,7 @@ def of_raft(host: Host) -> dict[str, Any]:
     known["handed"] = raft.writes.issued_index
     promised = raft.writes.awaited.values()
     known["owed"] = sum(len(each.held) for each in promised), {link for each in promised for link in each.owed}
-    known["proposals"] = [(each.key, each.sent_term) for each in proposals.outstanding() if each.sent_count]
+    known["proposals"] = [(each.key, each.sent_term) for each in proposals.pending if each.sent_count]
     known["pending"] = proposals.intake.count
     if raft.leadership is not None:
         known["heartbeat"] = raft.leadership.heartbeat_at

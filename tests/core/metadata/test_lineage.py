@@ -6,7 +6,7 @@ import pytest
 
 from raftfast.core.metadata.entries import Level, NodeJoin, Stamp, parse_entry
 from raftfast.core.metadata.lineage import MAX_STAMPS, Lineage
-from raftfast.core.metadata.snapshot_format import node_lines, split_level, state_of
+from raftfast.core.metadata.snapshot_format import node_lines, split_head, state_of
 from raftfast.core.metadata.state import ClusterState
 from raftfast.errors import EntryError
 
@@ -46,4 +46,4 @@ def test_stamp_counts_from_its_level_on_and_is_part_of_a_snapshot() -> None:
     state.apply(4, Level(Stamp.since))
     state.apply(5, parse_entry(b"NOOP %s 0" % B.encode()))
     assert state_of(node_lines(state)).lineage == state.copy().lineage == Lineage(((5, B),))
-    assert split_level(node_lines(state))[1].count(b"\n") == 1
+    assert split_head(node_lines(state))[2].count(b"\n") == 1

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftfast.core.calls.proposals import ClientSession
+from raftfast.core.calls.pending import ClientSession
 from raftfast.core.metadata.entries import AddVoter, SlotChange
 from raftfast.errors import Rejected
 from raftfast.messages import AppendEntries, Module, Propose, Reject, Unchanged

@@ -134,7 +134,7 @@ class StrictChecks(Checks):
         member.raft.check()
         self._check_voters(node, member)
         proposals = member.proposals
-        if not {proposal for proposal in proposals.unsent if proposal.is_open} <= set(proposals.outstanding()):
+        if not {proposal for proposal in proposals.unsent if proposal.is_open} <= set(proposals.pending):
             raise BrokenInvariant(f"node {node.number} has unsent proposals that are not pending")
         links = member.links
         for table in (links.inbound, links.outbound):

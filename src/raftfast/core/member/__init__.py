@@ -7,7 +7,7 @@ from raftfast.core.phase import Phase
 
 from .client import FeedClient
 from .doubt import Need
-from .follower_path import ClientPath, FollowerPath
+from .follower_path import FollowerPath
 from .leader_path import LeaderPath
 from .member import Member
 from .path_orders import NO_ORDERS, PathOrders
@@ -16,7 +16,6 @@ from .steady import Path, steady_path
 __all__ = [
     "NO_ORDERS",
     "Capture",
-    "ClientPath",
     "DataPlane",
     "Event",
     "FeedClient",

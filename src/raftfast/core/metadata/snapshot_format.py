@@ -65,12 +65,7 @@ def parse_nodes(
     return state
 
 
-def split_level(nodes: bytes) -> tuple[int, bytes]:
-    level, _, lines = _split_head(nodes)
-    return level, lines
-
-
-def _split_head(nodes: bytes) -> tuple[int, str, bytes]:
+def split_head(nodes: bytes) -> tuple[int, str, bytes]:
     """Returns the level, the stamps and the node lines."""
     found = _HEAD_LINES.match(nodes)
     return (1, "", nodes) if found is None else (int(found[1]), (found[2] or b"").decode(), nodes[found.end() :])
@@ -82,7 +77,7 @@ def state_of(nodes: bytes, known_level: int = LEVEL) -> ClusterState:
     Raises SnapshotError for a level above `known_level`, a malformed line, a missing final LF, an id or slot that
     occurs twice, or a forbidden flag.
     """
-    level, stamps, nodes = _split_head(nodes)
+    level, stamps, nodes = split_head(nodes)
     if level > known_level:
         raise SnapshotError(f"it needs a newer raftfast: it has level {level}, and this release knows {known_level}")
     if not nodes.endswith(b"\n"):

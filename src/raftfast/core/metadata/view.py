@@ -132,8 +132,6 @@ class Metadata:
             return NotImplemented
         return (self._nodes, self._epochs, self._level) == (other._nodes, other._epochs, other._level)
 
-    __hash__ = None  # type: ignore[assignment]
-
     def __repr__(self) -> str:
         kind = type(self).__name__
         return f"<{kind} of {len(self._nodes)} members, {self.size} voters, {self.assigned()} slots>"
