@@ -22,7 +22,7 @@ from node_cluster import CONFIG, HOST, PATIENCE, Journal, cluster_of, error_of
 from platforms import open_files
 from raftfast import Event, Node, NodeClosed, StorageError
 from raftfast.runtime.engine import Engine
-from raftfast.runtime.wait_uncancelled import wait_uncancelled
+from raftfast.runtime.tasks import wait_uncancelled
 from real_nodes import no_thread_left, settled
 
 

@@ -95,3 +95,18 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return asyncio.get_running_loop()
     except RuntimeError:
         return None
+
+
+async def wait_uncancelled(future: asyncio.Future[Any]) -> None:
+    """Waits until `future` is done, and ignores its result. A cancellation of the caller is raised only afterwards.
+
+    For steps that must complete, such as closing a node's folder. Use it only for futures that are certain to complete.
+    """
+    cancelled: asyncio.CancelledError | None = None
+    while not future.done():
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError as error:
+            cancelled = error
+    if cancelled is not None:
+        raise cancelled

@@ -1,18 +1,29 @@
-"""Threads of a node's own, for calls that can block for long.
+"""Threads of a node's own: one for each call that can block for long, and workers, which do their jobs in order.
 
 The threads of the event loop's pool belong to the service. Its jobs may have them all, and would delay the node. A call
 that never returns would block one of them, and delay the end of the process.
+
+A worker starts its thread at once, because later the process may have reached its limit of threads, or be ending.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextvars
+import queue
+import sys
 import threading
+import weakref
 from collections.abc import Callable
-from concurrent.futures import Future
-from typing import TypeVar
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from functools import partial
+from typing import Any, ParamSpec, TypeAlias, TypeVar
 
+_P = ParamSpec("_P")
 _T = TypeVar("_T")
+
+NewWorker: TypeAlias = Callable[[str], Executor]
+"""Creates a worker. The argument is the name of its thread."""
 
 
 def in_own_thread(name: str, call: Callable[[], _T]) -> Future[_T]:
@@ -36,3 +47,65 @@ def in_own_thread(name: str, call: Callable[[], _T]) -> Future[_T]:
     except RuntimeError:  # no thread can be started, but the event loop may have an idle one
         asyncio.get_running_loop().run_in_executor(None, run)
     return answer
+
+
+def joined_worker(name: str) -> Executor:
+    """Returns a worker that Python joins when the main thread ends. From then on it refuses jobs."""
+    worker = ThreadPoolExecutor(1, name)
+    worker.submit(int)
+    return worker
+
+
+class DaemonWorker(Executor):
+    """A worker that also takes jobs after the main thread has ended.
+
+    Its owner must call `shutdown` before the interpreter ends. Otherwise Python may end the thread in the middle of a
+    job, which aborts the process if that job is in a C++ library.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._jobs: queue.SimpleQueue[object] = queue.SimpleQueue()
+        self._guard = threading.Lock()
+        self._is_shut_down = False
+        alive = weakref.ref(self, self._jobs.put)
+        # From Python 3.14 on, a thread may otherwise inherit the `timeout` of the node's start.
+        empty: dict[str, Any] = {"context": contextvars.Context()} if sys.version_info >= (3, 14) else {}
+        self._thread = threading.Thread(target=_serve, args=[self._jobs, alive], name=name, daemon=True, **empty)
+        self._thread.start()
+
+    def submit(self, work: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
+        """Queues a job. Raises RuntimeError after `shutdown`."""
+        future: Future[_T] = Future()
+        with self._guard:
+            if self._is_shut_down:
+                raise RuntimeError("the worker has ended")
+            self._jobs.put(partial(_do, [future], partial(work, *args, **kwargs)))
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Ends the thread after all queued jobs. `cancel_futures` is not supported."""
+        if cancel_futures:
+            raise NotImplementedError("a node's jobs are never cancelled together")
+        with self._guard:
+            self._is_shut_down = True
+            self._jobs.put(None)
+        if wait:
+            self._thread.join()
+
+
+def _serve(jobs: queue.SimpleQueue[object], alive: weakref.ref[DaemonWorker]) -> None:
+    """Ends at the first item that is no job. `alive` arrives if the worker is freed, as after a failed start."""
+    while isinstance(job := jobs.get(), partial):
+        job()
+        del job  # it may hold a large state
+
+
+def _do(futures: list[Future[Any]], work: Callable[[], object]) -> None:
+    """Runs a job, and takes its future out of the list: an error's traceback keeps this frame, and would be a cycle."""
+    if futures[0].set_running_or_notify_cancel():
+        try:
+            result = work()
+        except BaseException as error:
+            futures.pop().set_exception(error)
+        else:
+            futures.pop().set_result(result)

@@ -13,7 +13,7 @@ from node_cluster import CONFIG, HOST, PATIENCE, Journal
 from raftfast import Node, NodeClosed, Rejected
 from raftfast.cli.node_process import unused_ports
 from raftfast.node.internals import engine_of, run_of
-from raftfast.runtime.worker_thread import DaemonWorker
+from raftfast.runtime.threads import DaemonWorker
 
 pytestmark = pytest.mark.medium
 
