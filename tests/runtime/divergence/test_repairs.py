@@ -16,8 +16,8 @@ import raftfast
 from client_cluster import Ledger, site, until
 from raftfast import Config, Node, cli
 from raftfast.metrics import NodeCollector
+from raftfast.runtime.divergence.comparison import RepairPauses, verdict_of
 from raftfast.runtime.divergence.digests import Digest
-from raftfast.runtime.divergence.verdicts import RepairPauses, verdict_of
 from raftfast.runtime.storage.kept_files import KeptFiles
 from raftfast.testing import Cluster
 from written_releases import Releases
