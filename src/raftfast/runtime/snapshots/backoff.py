@@ -59,6 +59,10 @@ class Backoff:
     def is_waiting(self) -> bool:
         return self._clock() < self._retry_at
 
+    def may_write(self, size: int) -> bool:
+        """Returns whether the delay is over, and a state of `size` bytes fits on the disk."""
+        return not self.is_waiting and self._space.fits(size)
+
     def on_failure(self, error: Exception, began_at: float) -> None:
         """Begins the delay, and logs the error. An unexpected kind of error gets its traceback once."""
         now = self._clock()
