@@ -10,16 +10,17 @@ from enum import Enum
 from itertools import chain, repeat
 from operator import itemgetter
 from typing import Any, TypeAlias
+from zlib import crc32
 
 from . import walk
-from .checksums import Checksums, checksum
 from .classes import Classes
 from .derived import Constant, Derived, has_scalars
-from .describing import NO_DATA, Describer, Undescribable, attributes_of_subclass, base_of
+from .describing import MAX_NESTING, NO_DATA, Describer, Undescribable, attributes_of_subclass, base_of
 from .hints import MAX_STORED_DEPTH
 from .outlines import part_of
 from .pieces import PIECE_BYTES, codec_of
-from .shapes import ABSENT, CollectionShape
+from .shapes import ABSENT, CollectionShape, DictLike
+from .singles import is_plain_value
 from .walk_kinds import SCALARS, Kind, Path
 
 Detail: TypeAlias = tuple[Any, ...]
@@ -28,6 +29,9 @@ _DEPTH = MAX_STORED_DEPTH + 1
 
 _VALUE = itemgetter(2)
 """Takes the value out of a finding of a walk."""
+
+_CONTENTS = ("name", "bits", "text", "str", "int", "float")
+"""The keys of a description that have a single value, and not its class."""
 
 
 class Details:
@@ -43,7 +47,7 @@ class Details:
         self._derived = Derived(classes, constants)
         self._describer = Describer(classes, found.first)
         self._details: list[Detail] = []
-        self._checksums = Checksums(classes)
+        self._checksums = _Checksums(classes)
         self._compared: list[Any] = []
         """The part of the details that digests cover."""
         self._of_subclasses: list[tuple[Path, str, Any]] = []
@@ -128,7 +132,7 @@ class Details:
     def finish(self) -> tuple[int | None, Iterator[Detail]]:
         """Returns the checksum of what all sound members agree on, or None if that is nothing; and the details.
 
-        It covers the values that the text leaves out, and the public attributes that are scalars. See `checksums`.
+        It covers the values that the text leaves out, and the public attributes that are scalars. See `_Checksums`.
         """
         attributes = list(self._attributes())
         self._compared += (
@@ -138,7 +142,7 @@ class Details:
         )
         total = None
         for each in self._compared:
-            total = checksum(each, total or 0)
+            total = _checksum(each, total or 0)
         same = (("same", *each) for each in self._found.shared)
         return total, chain(self._of_members(), self._details, same, attributes)
 
@@ -169,6 +173,54 @@ class Details:
             if description is not NO_DATA:
                 yield "attribute", path, name, description
         yield from (("no attribute", *key) for key in lacking)
+
+
+def _checksum(parts: Any, start: int = 0) -> int:
+    """Takes scalars in lists and tuples. `repr` would depend on the version of Unicode."""
+    return crc32(ascii(parts).encode(), start)
+
+
+class _Checksums:
+    """Sums up the values that the text leaves out: items of containers, fields that the hints lead to, single values.
+
+    Their descriptions differ between sound members. One member may share a constant of the program where another has a
+    restored copy, a local read may fill a cache, and a release may rename a class or add a field to a subclass.
+    """
+
+    def __init__(self, classes: Classes) -> None:
+        self._classes = classes
+        self._known: dict[int, tuple[Any, int]] = {}
+        """By `id`, each value so far with its checksum. That is 0 while a cycle leads back to the value."""
+
+    def of(self, value: Any, depth: int = MAX_NESTING) -> Any:
+        """Takes a value that can be described. Returns a scalar as it is, and else a checksum."""
+        if type(value) in SCALARS:
+            return value
+        if id(value) in self._known:
+            return self._known[id(value)][1]
+        is_kept = not (isinstance(value, tuple | frozenset) or is_plain_value(type(value)))  # or a restore copies it
+        if is_kept:
+            self._known[id(value)] = value, 0
+        result = _checksum(self._parts(value, depth - 1) if depth else ())
+        if is_kept:
+            self._known[id(value)] = value, result
+        return result
+
+    def _parts(self, value: Any, depth: int) -> list[Any]:
+        kind = type(value)
+        base = base_of(value)
+        if (shape := self._classes.hinted_base(kind)) is not None:
+            fields = shape.adapter.values(value).items()
+            return [self.of(item, depth) for name, item in fields if not self._classes.is_omitted(kind, name)]
+        if base is dict or isinstance(value, DictLike):
+            return [(self.of(key, depth), self.of(item, depth)) for key, item in list(value.items())]
+        if base in (set, frozenset):
+            return sorted(ascii(self.of(each, depth)) for each in value)
+        if base not in (None, str, int, float, bytes):
+            return [self.of(each, depth) for each in value]
+        is_single = isinstance(value, Enum) or base is not None or self._classes.is_single(kind)
+        description = Describer(self._classes, {}).attribute(value) if is_single else {}
+        return [description.get(key) for key in _CONTENTS] if type(description) is dict else []
 
 
 def _is_converted(outline: walk.Outline, value: Any) -> bool:
