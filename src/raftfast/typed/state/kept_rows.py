@@ -122,11 +122,9 @@ class KeptRows:
             found.visit_item(self._outlines[name], (name,), pages.live, key)
         if has_changed or found.shared or not is_valid or _has_special_container(found):
             return _Verdict.OBJECT
-        doubtful, is_converted, has_attributes = (
-            set(found.first),
-            bool(found.odd or found.keyed),
-            bool(found.attributes),
-        )
+        doubtful = set(found.first)
+        is_converted = bool(found.odd or found.keyed)
+        has_attributes = bool(found.attributes)
         del found
         known = 1 + _is_row_of(pages.row(key), pages.live[key])
         if not doubtful or doubtful.isdisjoint(held_parts(pages.live, key, known, pages.row_format.opened)):

@@ -13,6 +13,7 @@ from collections import Counter, OrderedDict
 from contextlib import suppress
 from decimal import Decimal
 from functools import cache, partial
+from operator import attrgetter
 from types import new_class
 from typing import Any, Generic, TypedDict, TypeVar, get_args, get_origin
 
@@ -57,7 +58,8 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
     if kind is Counter:
         return Hook(kind, dict[*(arguments or (str,)), int], dict, kind)  # type: ignore[misc]
     if kind is re.Pattern and arguments != (bytes,):
-        return Hook(kind, tuple[str, int], _pattern, lambda pair: re.compile(*pair), (re.compile("a+"),))
+        parts = attrgetter("pattern", "flags")
+        return Hook(kind, tuple[str, int], parts, lambda pair: re.compile(*pair), (re.compile("a+"),))
     of_pydantic = [base.__name__ for base in kind.__mro__ if base.__module__.startswith(("pydantic.", "pydantic_core"))]
     for name in of_pydantic:
         if name in _SECRETS:
@@ -107,10 +109,6 @@ def _urls(kind: Any, scheme: str) -> tuple[Any, ...]:
     with suppress(ValueError, TypeError):
         return (kind(f"{scheme}://example.com/a"),)
     return ()
-
-
-def _pattern(pattern: re.Pattern[str]) -> tuple[str, int]:
-    return pattern.pattern, pattern.flags
 
 
 def _stored_secret(kind: Any, inner: Any) -> Any:
