@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from copy import copy
+from copy import copy as shallow_copy
 from enum import Enum
 from functools import partial
 from itertools import starmap
@@ -158,7 +158,7 @@ def _converted(outline: Any, value: Any, paths: list[Path]) -> Any:
         key = keys[step[0]] if type(step) is tuple else step
         new[key] = _converted(part_of(outline, value, key), parts[key], rest)
     if outline.kind == Kind.RECORD:
-        return outline.shape.adapter.fill(copy(value) if is_plain_value(type(value)) else value, parts | new)
+        return outline.shape.adapter.fill(shallow_copy(value) if is_plain_value(type(value)) else value, parts | new)
     if isinstance(value, tuple):
         return tuple.__new__(type(value), starmap(new.get, enumerate(value)))
     for key, part in new.items():
