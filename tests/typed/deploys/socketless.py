@@ -17,7 +17,7 @@ from raftfast import Config, State
 from raftfast.runtime.background import NODE_LOG
 from raftfast.runtime.facts import NodeFacts
 from raftfast.typed.shared import Machine, NodeCalls, Shared
-from raftfast.typed.state.layout import lacked_names
+from raftfast.typed.state.program import lacked_names
 from raftfast.typed.values.records import FIELDS_SET
 from raftfast.typed.versions import Versions
 from raftfast.version import LEVEL
