@@ -18,7 +18,7 @@ from uuid import UUID
 
 import pytest
 
-from raftfast.testing.user_state.random_commands import value_of
+from drawn_values import value_of
 from raftfast.typed.values.encoding import form_of, packed, parsed
 
 
