@@ -37,7 +37,7 @@ def is_test() -> bool:
 
 def is_server() -> bool:
     """Returns whether the caller runs in the main thread of a server, which most servers show by handling SIGTERM."""
-    return _in_main_thread() and (signals.program_handles_term() or _is_hypercorn_worker()) and not is_test()
+    return signals.in_main_thread() and (signals.program_handles_term() or _is_hypercorn_worker()) and not is_test()
 
 
 def _is_hypercorn_worker() -> bool:
@@ -55,7 +55,7 @@ def _exit_code() -> int:
 def note_starter() -> None:
     """Learns how to reach the main thread later. Call it in the thread that asks for the start of a node."""
     global _is_started_by_main, _main_loop
-    if _in_main_thread():
+    if signals.in_main_thread():
         _is_started_by_main = True
         with suppress(RuntimeError):
             _main_loop = asyncio.get_running_loop()
@@ -86,10 +86,6 @@ def end_process(error: BaseException) -> None:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
     else:
         _exit_if_failed()
-
-
-def _in_main_thread() -> bool:
-    return threading.current_thread() is threading.main_thread()
 
 
 def _fail_within(seconds: float) -> None:

@@ -35,7 +35,7 @@ def program_handles_term() -> bool:
 
 def _handlers() -> dict[int, Callable[[int, FrameType | None], object]]:
     """Returns the process's own handlers for SIGTERM and SIGINT. Empty outside the main thread."""
-    if threading.current_thread() is not threading.main_thread():
+    if not in_main_thread():
         return {}
     found = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
     return {number: handler for number, handler in found.items() if callable(handler)}
@@ -73,9 +73,12 @@ def in_child() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
+def in_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
 def _is_unhandled() -> bool:
-    in_main = threading.current_thread() is threading.main_thread()
-    return in_main and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    return in_main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
 class GracefulTerm:

@@ -45,7 +45,7 @@ def _refuse_green_fork(node: Hosted) -> None:
             "after gevent's patch_all(), the master's node runs on in each worker of gunicorn: "
             "drop --preload, or start the node in the hook post_worker_init"
         )
-        if node.run().is_member:
+        if not node.run().known().is_client:
             raise ConfigError(text)
         _warn_once(text)  # the copies of a client only log errors, and its workers serve
 
