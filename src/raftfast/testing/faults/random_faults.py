@@ -45,7 +45,8 @@ class Storm:
     def end(self) -> None:
         """Stops injecting faults. Faults that have begun go on until they end or are healed."""
         self.is_active = False
-        disk_sizes.remove_sizes(self.simulation)
+        for node in self.simulation.nodes:
+            node.disk.size = None
 
     def _wait(self) -> None:
         if self.is_active:

@@ -5,7 +5,7 @@ This module only holds the values and draws them. `faults.random_faults` impleme
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, fields
 from random import Random
 
 from raftfast.config import Config
@@ -105,9 +105,8 @@ def draw_faults(rng: Random) -> Faults:
     chosen["overload"] = Random(repr(chosen)).choice((0.0, 0.0, 0.0, 0.1))
     for name in ("closed_port", "hung_disk"):
         chosen[name] = Random(repr(chosen)).choice((0.0, 0.0, 0.0, 0.03, 0.1))
-    faults = replace(CALM, **chosen)
-    return replace(
-        faults,
+    return Faults(
+        **chosen,
         delay=rng.choice((0.0005, 0.002, 0.01, 0.03)),
         long_delay_chance=rng.choice((0.0, 0.0, 0.01, 0.05)),
         long_delay=rng.choice((0.1, 0.5, 2.0)),
