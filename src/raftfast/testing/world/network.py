@@ -1,6 +1,6 @@
 """Links between simulated nodes: ordered streams with delays, which fail in all the ways that TCP connections do.
 
-The two ends of a link notice its end separately, or never. On a slow path (`bandwidth`), a frame arrives in parts.
+The two ends of a link notice its end separately, or never. On a `SlowPath`, a frame arrives in parts.
 
 The network does not look into messages. On request it loses, duplicates or reorders single messages: TCP never does
 that, but members must survive it.
@@ -8,6 +8,7 @@ that, but members must survive it.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from math import inf
 from random import Random
@@ -17,7 +18,6 @@ from raftfast.hot import wire
 from raftfast.messages import InstallSnapshot, Message, Propose, Reject
 from raftfast.runtime.net.link import LINGER
 
-from .bandwidth import SendBuffer, SlowPath
 from .settings import Faults
 from .timeline import Timeline
 
@@ -39,6 +39,8 @@ Reject names a proposal by its bytes, so a copy would reject another proposal wi
 """
 
 _NO_BYTES = memoryview(b"")
+_SEGMENT_SECONDS = 0.02
+"""A path sends for at most this long before the bytes travel on. Shorter segments would only make runs slower."""
 
 
 class End:
@@ -98,6 +100,74 @@ class End:
         self.before_close()
         if not self.closed:
             self.site.close_link(self, reason)
+
+
+class SendBuffer:
+    """The frames that one end of a link has not sent completely. `size` is the number of their unsent bytes."""
+
+    __slots__ = ("_frames", "_offset", "size")
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._frames: deque[tuple[Message, bytes]] = deque()
+        self._offset = 0
+
+    def add(self, messages: Iterable[Message]) -> None:
+        for message in messages:
+            frame = wire.encode(message)
+            self._frames.append((message, frame))
+            self.size += len(frame)
+
+    def pop(self, size: int) -> tuple[list[Message], memoryview]:
+        """Removes `size` bytes. Returns the messages that they complete, and all that has left of the next frame."""
+        frames = self._frames
+        self.size -= size
+        self._offset += size
+        messages = []
+        while frames and self._offset >= len(frames[0][1]):
+            message, frame = frames.popleft()
+            self._offset -= len(frame)
+            messages.append(message)
+        return messages, memoryview(frames[0][1] if frames else b"")[: self._offset]
+
+    def clear(self) -> None:
+        self.size = 0
+        self._frames.clear()
+        self._offset = 0
+
+
+class SlowPath:
+    """One direction between two nodes. It carries `rate` bytes a second, and the links on it take turns.
+
+    A link is cut if more than `max_buffer` of its bytes wait.
+    """
+
+    def __init__(self, timeline: Timeline, transmit: Callable[[End, int], bool]) -> None:
+        """`transmit` sends that many bytes of an end. It returns whether the end has more to send now."""
+        self.rate = inf
+        self.max_buffer = inf
+        self._timeline = timeline
+        self._transmit = transmit
+        self._senders: deque[End] = deque()
+
+    def serve(self, end: End) -> None:
+        """Sends the buffer of `end`, including what is added before it is empty."""
+        self._senders.append(end)
+        if len(self._senders) == 1:
+            self._begin_segment()
+
+    def _begin_segment(self) -> None:
+        size = int(min(self._senders[0].unsent.size, 1 + self.rate * _SEGMENT_SECONDS))
+        self._timeline.at(self._timeline.now + size / self.rate, self._end_segment, size)
+
+    def _end_segment(self, size: int) -> None:
+        end = self._senders[0]
+        has_more = self._transmit(end, min(size, end.unsent.size))
+        self._senders.popleft()
+        if has_more:
+            self._senders.append(end)
+        if self._senders:
+            self._begin_segment()
 
 
 class Network:
