@@ -18,7 +18,6 @@ from rich.console import Console
 from raftfast.cli import demo, run
 from raftfast.cli.demo import Demo, DemoFailed, ServiceProcess
 from raftfast.cli.node_process import poll
-from raftfast.cli.reporter import Reporter
 
 
 @pytest.fixture(autouse=True)
@@ -125,7 +124,7 @@ def test_demo_fails_if_a_step_takes_too_long(service, pids, capsys, monkeypatch)
 def test_demo_compares_the_counter_with_the_number_of_additions(
     tmp_path, monkeypatch, values, numbers, unsure, kills, wrong
 ):
-    shown = Demo(tmp_path, Reporter(Console(file=io.StringIO()), 1), 1.0)
+    shown = Demo(tmp_path, Console(file=io.StringIO()).status(""), 1.0)
     shown._kills = kills
     for value, got in zip(values, numbers, strict=True):
         process = shown._add_process(1)
@@ -187,33 +186,42 @@ def test_an_interrupted_demo_leaves_no_process_and_no_file(number, own_temporary
     assert list(own_temporary_folder.iterdir()) == []
 
 
-def tell_a_story(reporter):
-    with reporter as tell:
-        tell.say("What it is about.")
-        tell.begin("the first thing")
-        tell.show("some detail")
-        tell.passed("the first thing is done")
-        tell.begin("the second thing")
-        tell.failed()
+@pytest.fixture
+def tell_a_story(monkeypatch):
+    """Gives a function that runs a demo on a console. Its first step holds, and its second one does not."""
+
+    def first(shown):
+        shown._until(lambda: True, "some detail")
+        return "the first thing is done"
+
+    def second(shown):
+        raise DemoFailed("it is not done")
+
+    def tell(console):
+        monkeypatch.setattr(Demo, "STEPS", (("the first thing", first), ("the second thing", second)))
+        monkeypatch.setattr(demo, "Console", lambda: console)
+        assert run(["demo"]) == 1
+
+    return tell
 
 
-def test_report_without_a_terminal_is_one_plain_line_for_each_step():
+def test_report_without_a_terminal_is_one_plain_line_for_each_step(tell_a_story):
     file = io.StringIO()
-    tell_a_story(Reporter(Console(file=file, width=20), 2))
+    tell_a_story(Console(file=file, width=20))
     text = file.getvalue()
     assert text.isascii()
     assert "\x1b" not in text
     assert [line.split(" s  ", 1)[-1] for line in text.splitlines()] == [
-        "What it is about.",
+        "Three processes of one service share a counter, and each adds 1 again and again.",
         "1/2  the first thing is done",
         "2/2  DID NOT HOLD: the second thing",
     ]
 
 
-def test_report_on_a_terminal_is_live_and_ends_with_all_steps_shown():
+def test_report_on_a_terminal_is_live_and_ends_with_all_steps_shown(tell_a_story):
     file = io.StringIO()
     console = Console(file=file, force_terminal=True, width=60, height=30, color_system=None)
-    tell_a_story(Reporter(console, 2))
+    tell_a_story(console)
     final = file.getvalue()
     assert "the first thing" in final
     for text in ("1/2  the first thing is done", "2/2  DID NOT HOLD: the second thing"):

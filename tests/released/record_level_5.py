@@ -1,6 +1,7 @@
 """Records data directories and a backup with each stored form of level 5. It takes the path of a new folder.
 
 Each directory has the forms twice: in its snapshot under the key "snapshot", and in its log under "log".
+Run it with `PYTHONPATH=tests/support`.
 """
 
 import asyncio
@@ -25,8 +26,9 @@ import raftfast
 from raftfast import blocking
 from raftfast.cli.node_process import unused_ports
 from raftfast.valkey.server.kv.key_commands import as_transaction
-from raftfast.valkey.store import KeyValueStore, encode_command
+from raftfast.valkey.store import KeyValueStore
 from raftfast.valkey.store.listings import END, checksum
+from store_commands import encode_command
 
 RECORDED_AT = datetime(2025, 1, 1, tzinfo=UTC)
 """An hour after this date has passed on each machine that runs the tests, and a century has not."""

@@ -17,7 +17,8 @@ from raftfast.metrics import NodeCollector
 from raftfast.runtime import clocks
 from raftfast.testing import Cluster
 from raftfast.valkey import server
-from raftfast.valkey.store import KeyValueStore, decode_result, encode_command
+from raftfast.valkey.store import KeyValueStore
+from store_commands import decode_result, encode_command
 
 
 class Watched:

@@ -13,7 +13,8 @@ import pytest
 
 import raftfast
 from raftfast.testing import Cluster
-from raftfast.valkey.store import KeyValueStore, encode_command
+from raftfast.valkey.store import KeyValueStore
+from store_commands import encode_command
 
 pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_comparisons")]
 

@@ -11,8 +11,9 @@ import pytest
 
 from node_cluster import CONFIG, until
 from raftfast import Node
-from raftfast.valkey.store import KeyValueStore, encode_command
+from raftfast.valkey.store import KeyValueStore
 from real_nodes import settled
+from store_commands import encode_command
 
 
 def size_of(folder: Path) -> int:

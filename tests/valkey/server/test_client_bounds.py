@@ -18,8 +18,8 @@ from raftfast.errors import ClusterReset
 from raftfast.messages import Publish
 from raftfast.runtime.net import accepting
 from raftfast.valkey.server import Limits, client_listener, connection
-from raftfast.valkey.store import encode_command
 from store_checks import check_store
+from store_commands import encode_command
 
 MIB = 1 << 20
 TOO_MUCH = b"-ERR all clients together hold too much of this node's memory, and this one holds the most\r\n"

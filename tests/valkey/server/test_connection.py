@@ -32,7 +32,8 @@ from raftfast.errors import (
 )
 from raftfast.valkey import server
 from raftfast.valkey.server import Limits, client_listener
-from raftfast.valkey.store import KeyValueStore, decode_command, encode_command
+from raftfast.valkey.store import KeyValueStore, decode_command
+from store_commands import encode_command
 
 
 async def test_pipelined_writes_are_proposed_together_and_answered_in_order():

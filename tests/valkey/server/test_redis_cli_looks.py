@@ -8,7 +8,7 @@ import subprocess
 import pytest
 from server_site import PATIENCE, ServerSite
 
-from raftfast.valkey.store import encode_command
+from store_commands import encode_command
 
 if shutil.which("redis-cli") is None:
     pytest.skip("there is no redis-cli (Debian has it in redis-tools)", allow_module_level=True)

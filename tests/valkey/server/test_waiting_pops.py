@@ -11,7 +11,8 @@ from client_cluster import until
 from node_cluster import cluster_of, meet
 from raftfast.node.internals import engine_of
 from raftfast.valkey import server
-from raftfast.valkey.store import KeyValueStore, encode_command
+from raftfast.valkey.store import KeyValueStore
+from store_commands import encode_command
 
 
 async def waiting(site: ServerSite, count: int) -> None:

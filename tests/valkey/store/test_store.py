@@ -15,18 +15,10 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from raftfast.core.metadata.keyslot import key_slot
 from raftfast.errors import RaftError, SnapshotError
-from raftfast.valkey.resp.replies import Value
-from raftfast.valkey.store import (
-    COMMANDS,
-    KeyValueStore,
-    Over,
-    ReplyError,
-    decode_command,
-    decode_result,
-    encode_command,
-    pack,
-)
+from raftfast.valkey.resp.replies import ReplyError, Value
+from raftfast.valkey.store import COMMANDS, KeyValueStore, Over, decode_command, pack
 from store_checks import check_store, keys_in, state_digest
+from store_commands import decode_result, encode_command
 
 
 def store_of(now: int = 1, **values: bytes) -> KeyValueStore:

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import pytest
 
-from raftfast.valkey.store import MAX_KEY_BYTES, SCRIPTS, KeyValueStore, ReplyError, decode_result, encode_command
+from raftfast.valkey.resp.replies import ReplyError
+from raftfast.valkey.store import MAX_KEY_BYTES, SCRIPTS, KeyValueStore
 from store_checks import check_store, state_digest
+from store_commands import decode_result, encode_command
 
 NOW = 1_700_000_000_000
 TALKS = {

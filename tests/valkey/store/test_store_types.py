@@ -13,9 +13,10 @@ from random import Random
 import pytest
 
 from raftfast.errors import SnapshotError
-from raftfast.valkey.store import COMMANDS, KeyValueStore, decode_result, encode_command, pack
+from raftfast.valkey.store import COMMANDS, KeyValueStore, pack
 from raftfast.valkey.store.sets import Set
 from store_checks import check_store, state_digest
+from store_commands import decode_result, encode_command
 
 
 def run(store: KeyValueStore, *lines: str, index: int = 1) -> list:
@@ -157,7 +158,8 @@ def test_snapshot_with_a_damaged_value_is_refused(kind):
 
 SCRIPT = """
 import hashlib
-from raftfast.valkey.store import KeyValueStore, encode_command
+from store_commands import encode_command
+from raftfast.valkey.store import KeyValueStore
 store, replies = KeyValueStore(), hashlib.sha1()
 lines = ["SADD s " + " ".join(f"m{n}" for n in range(50)), "SADD t " + " ".join(f"m{n}" for n in range(25, 75))]
 lines += ["SUNIONSTORE u s t", "SINTERSTORE i s t", "SDIFFSTORE d s t", "SREM u m3 m4 m5 x", "SMEMBERS u", "SINTER t s"]
@@ -171,9 +173,10 @@ print(hashlib.sha1(b"".join(store.snapshot())).hexdigest(), replies.hexdigest())
 
 @pytest.mark.medium
 def test_state_and_replies_do_not_depend_on_the_hash_seed_of_python():
+    env = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     found = [
         subprocess.run(
-            [sys.executable, "-c", SCRIPT], env=os.environ | {"PYTHONHASHSEED": seed}, capture_output=True, check=True
+            [sys.executable, "-c", SCRIPT], env=env | {"PYTHONHASHSEED": seed}, capture_output=True, check=True
         ).stdout
         for seed in ("1", "2")
     ]

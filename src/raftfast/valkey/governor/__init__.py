@@ -8,23 +8,20 @@
 | `election` | which server becomes the primary |
 | `decisions` | what the leader proposes |
 | `orders` | what a member tells its server |
-| `advice` | what the operator should know |
+| `advice` | what the operator should know; logs lasting trouble once |
 | `connection` | questions and orders for the server |
 | `contents` | compares the data of two servers by reading it |
 | `comparison` | lets the leader compare the rivals in an election |
 | `keeper` | keeps one server in its role |
-| `trouble` | logs lasting trouble once |
 | `governor` | the member: exchanges reports with the others, and decides if it leads |
-| `sentinel` | the commands of a Sentinel, for clients |
-| `events` | the messages of a Sentinel, for subscribers |
+| `sentinel` | the commands and messages of a Sentinel, for clients |
 """
 
 from __future__ import annotations
 
 from .connection import ServerConnection
-from .events import announce_switches
 from .governor import Governor
 from .group import Group
-from .sentinel import sentinel_commands
+from .sentinel import announce_switches, sentinel_commands
 
 __all__ = ["Governor", "Group", "ServerConnection", "announce_switches", "sentinel_commands"]

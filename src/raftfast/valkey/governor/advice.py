@@ -2,11 +2,31 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection, Iterator, Mapping
 
 from .election import answering, choose, choose_first, choose_heir, is_half_accounted_for
 from .group import Group
 from .reports import Report
+
+_log = logging.getLogger("raftfast.governor")
+
+
+class Trouble:
+    """Trouble of one kind. It is logged when it begins or changes, not each time that it is noticed."""
+
+    def __init__(self) -> None:
+        self._last = ""
+
+    def note(self, text: str) -> None:
+        """Logs the trouble if `text` is new."""
+        if text != self._last:
+            _log.warning("%s", text)
+        self._last = text
+
+    def end(self) -> None:
+        """Notes that the trouble is over, so that the next one is logged even if it is the same."""
+        self._last = ""
 
 
 def awaited(group: Group, reports: Mapping[str, Report], members: Collection[str]) -> str:

@@ -10,12 +10,12 @@ from contextlib import closing
 from raftfast.node import Node
 from raftfast.valkey.resp.replies import ReplyError
 
+from .advice import Trouble
 from .connection import ServerConnection
 from .contents import find_difference
 from .election import answering, choose, choose_first
 from .group import Group
 from .reports import DataId, Report
-from .trouble import Trouble
 
 _log = logging.getLogger("raftfast.governor")
 

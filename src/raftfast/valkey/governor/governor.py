@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 
 from raftfast.errors import RaftError
 from raftfast.node import Node
 
-from .advice import concerns
+from .advice import Trouble, concerns
 from .comparison import Comparison
 from .connection import ServerConnection
 from .decisions import DOWN_AFTER, Decision, PendingDecision, next_decision, promotion, unattended
@@ -20,7 +20,6 @@ from .group import Group
 from .keeper import Keeper
 from .lineage import Lineage
 from .reports import REPORT_SECONDS, Report, ServerInfo, decode_report, encode_report
-from .trouble import Trouble
 
 _log = logging.getLogger("raftfast.governor")
 
@@ -141,17 +140,14 @@ class Governor:
 
     async def _visit(self, address: str) -> None:
         """Stands in for the process beside a server during an election."""
-        connection = self._connection.to(address)
-        keeper = Keeper(self.node, address, connection)
-        try:
+        with closing(self._connection.to(address)) as connection:
+            keeper = Keeper(self.node, address, connection)
             while address in self._unattended():
                 with suppress(RaftError):
                     report = await keeper.poll()
                     if report.server is not None:  # a refused connection proves nothing here: a firewall may reject it
                         self._receive(address, replace(report, is_visited=True))
                 await asyncio.sleep(_ASK_SECONDS)
-        finally:
-            connection.close()
 
     # -- the group -----------------------------------------------------------------------------------------------------
 

@@ -8,11 +8,11 @@ from ssl import SSLError
 from raftfast.node import Node
 from raftfast.valkey.resp.replies import ReplyError
 
+from .advice import Trouble
 from .connection import ServerConnection
 from .group import Group
 from .orders import Order, Orders, orders, orders_to_follow
 from .reports import NOWHERE, Report
-from .trouble import Trouble
 
 _log = logging.getLogger("raftfast.governor")
 

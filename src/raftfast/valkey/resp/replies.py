@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
-from io import BytesIO
 from itertools import chain
 from typing import Any, BinaryIO, TypeAlias
 
@@ -200,24 +199,6 @@ def double(value: float) -> bytes:
 
 
 # -- decoding ------------------------------------------------------------------------------------------------------
-
-
-def decode_result(result: bytes | None) -> Value:
-    """Decodes what the built-in store returns for a command: to bytes, an int, `OK`, None or a list.
-
-    Raises ReplyError if the store refused the command, and ValueError if this is no valid result. Within a list, a
-    refusal is returned as a ReplyError.
-    """
-    stream = BytesIO(result or b"")
-    try:
-        value = read_reply(stream)
-        if stream.read(1):
-            raise ValueError("there are extra bytes after it")
-    except ValueError as error:
-        raise ValueError(f"not a valid result of the key-value store: {error}") from None
-    if isinstance(value, ReplyError):
-        raise value
-    return value
 
 
 def read_reply(stream: BinaryIO, deepest: int = 16) -> Value:

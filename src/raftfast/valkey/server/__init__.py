@@ -5,14 +5,5 @@ from __future__ import annotations
 from .client_listener import ClientListener, bind, serve, users_of
 from .command import ENDPOINT_TYPES
 from .request_parser import Limits
-from .users import Users
 
-__all__ = [
-    "ENDPOINT_TYPES",
-    "ClientListener",
-    "Limits",
-    "Users",
-    "bind",
-    "serve",
-    "users_of",
-]
+__all__ = ["ENDPOINT_TYPES", "ClientListener", "Limits", "bind", "serve", "users_of"]

@@ -8,9 +8,8 @@ from raftfast.valkey.resp.numbers import integer, parse_int
 from raftfast.valkey.resp.replies import OK, ReplyError, StatusReply, Text, Value, text
 
 from .command import Client, commands
-from .info import COMPATIBLE_VERSION
+from .info import COMPATIBLE_VERSION, role_of
 from .pubsub_commands import unsubscribe_all
-from .role_command import role_of
 from .users import User
 
 _NO_PASSWORD = (

@@ -131,5 +131,12 @@ async def config_rewrite(client: Client) -> Value:
 @command("admin")
 def config_resetstat(client: Client) -> Value:
     """Resets the totals in the section `Stats` of INFO."""
-    client.port.reset_totals()
+    port = client.port
+    port.connections_received = 0
+    port.connections_rejected = 0
+    port.commands_run = 0
+    port.bytes_in = 0
+    port.bytes_out = 0
+    if port.store is not None:
+        port.store.expired = 0
     return OK

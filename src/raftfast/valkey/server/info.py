@@ -1,6 +1,6 @@
-"""The INFO command: the state of a node for operators and tools, in sections.
+"""The commands INFO and ROLE: the state of a node for operators and tools.
 
-CLUSTER INFO is in `cluster_views`.
+Primaries and replicas are those of `topology`, not the roles in Raft. CLUSTER INFO is in `cluster_views`.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 
+from raftfast.core.metadata.members import ClusterMember
 from raftfast.runtime.pubsub import CHANNELS, PATTERNS, SHARD_CHANNELS
 from raftfast.valkey.resp.replies import Text, Value, text
 from raftfast.version import VERSION
 
-from . import role_command
+from .cluster_views import endpoint
 from .command import Client, commands
 
 COMPATIBLE_VERSION = "7.2.4"
@@ -97,6 +98,38 @@ def _stats(client: Client) -> Lines:
     ]
 
 
+def _primary(client: Client) -> ClusterMember | None:
+    """Returns the primary of this node, or None if this node is not a replica."""
+    cluster = client.topology.cluster
+    return cluster.nodes.get(cluster.primary_of(client.node.node_id) or "")
+
+
+def role_of(client: Client) -> str:
+    """Returns the role of this node as HELLO shows it: `master` or `replica`."""
+    return "master" if _primary(client) is None else "replica"
+
+
+def _replication(client: Client) -> Lines:
+    topology = client.topology
+    node_id = client.node.node_id
+    primary = _primary(client)
+    replicas = topology.replicas_of(node_id)
+    offset = topology.offsets.get(node_id, 0)
+    found: Lines = [("role", "master" if primary is None else "slave")]
+    if primary is not None:
+        ip, port = endpoint(primary.address, client)
+        link = "up" if primary.id in client.node.linked else "down"
+        found += [("master_host", ip), ("master_port", port), ("master_link_status", link)]
+        found += [("slave_repl_offset", offset), ("slave_read_only", 0 if client.port.store is not None else 1)]
+    found.append(("connected_slaves", len(replicas)))
+    for number, replica in enumerate(replicas):
+        ip, port = endpoint(replica.address, client)
+        state = topology.health(replica)
+        at = topology.offsets.get(replica.id, 0)
+        found.append((f"slave{number}", f"ip={ip},port={port},state={state},offset={at},lag=0"))
+    return [*found, ("master_repl_offset", offset)]
+
+
 def _cpu(client: Client) -> Lines:
     used = resource.getrusage(resource.RUSAGE_SELF)
     return [("used_cpu_sys", f"{used.ru_stime:.6f}"), ("used_cpu_user", f"{used.ru_utime:.6f}")]
@@ -140,7 +173,7 @@ _SECTIONS: dict[str, Callable[[Client], Lines]] = {
     "Clients": _clients,
     "Memory": _memory,
     "Stats": _stats,
-    "Replication": role_command.lines,
+    "Replication": _replication,
     "CPU": _cpu,
     "Cluster": lambda client: [("cluster_enabled", 1)],
     "Raftfast": _raftfast,
@@ -167,3 +200,20 @@ def info_of(client: Client, sections: Iterable[bytes], sentinel: Lines | None = 
         if is_all or title.lower() in wanted:
             parts.append(f"# {title}\r\n" + "".join(f"{field}:{value}\r\n" for field, value in lines(client)))
     return Text("\r\n".join(parts))
+
+
+@command("connection", "fast")
+def role(client: Client) -> Value:
+    """Returns whether this node is a primary or a replica, with its replicas or its primary."""
+    topology = client.topology
+    node_id = client.node.node_id
+    primary = _primary(client)
+    offset = topology.offsets.get(node_id, 0)
+    if primary is not None:
+        state = "connected" if primary.id in client.node.linked else "connect"
+        return ["slave", *endpoint(primary.address, client), state, offset]
+    replicas: list[Value] = []
+    for replica in topology.replicas_of(node_id):
+        ip, port = endpoint(replica.address, client)
+        replicas.append([ip, str(port), str(topology.offsets.get(replica.id, 0))])
+    return ["master", offset, replicas]

@@ -6,10 +6,8 @@ anything else that could make two members differ. `table.py` explains how to add
 
 from __future__ import annotations
 
-from raftfast.valkey.resp.replies import ReplyError, decode_result
-
 from .builtin_scripts import SCRIPTS, digest_of
-from .command_encoding import decode_command, encode_command, now_ms, pack
+from .command_encoding import decode_command, now_ms, pack
 from .common import MAX_KEY_BYTES, check_keys, check_pattern
 from .key_value_machine import KeyValueStore
 from .keyspace import Over
@@ -22,14 +20,11 @@ __all__ = [
     "SCRIPTS",
     "KeyValueStore",
     "Over",
-    "ReplyError",
     "View",
     "check_keys",
     "check_pattern",
     "decode_command",
-    "decode_result",
     "digest_of",
-    "encode_command",
     "now_ms",
     "pack",
 ]

@@ -15,30 +15,10 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def encode_command(*arguments: bytes | str | int, now: int | None = None) -> bytes:
-    """Encodes a command for `node.propose`, as in `encode_command("SET", "key", b"value")`.
-
-    Text is encoded as UTF-8, and integers as decimal digits. `now` is the time of the command in milliseconds since
-    1970, by default the clock of this process. Raises TypeError for any other argument. The command itself is checked
-    only when it is applied: an invalid one gets an error reply.
-    """
-    return pack(list(map(_as_bytes, arguments)), now_ms() if now is None else now)
-
-
 def pack(arguments: Sequence[bytes], now: int, *, resp3: bool = False) -> bytes:
-    """Encodes a command like `encode_command`, from bytes only. The reply uses RESP3 if `resp3` is set, else RESP2."""
+    """Encodes a command for `node.propose`, with its time. The reply uses RESP3 if `resp3` is set, else RESP2."""
     lengths = b",".join([b"%d" % len(argument) for argument in arguments])
     return b"%d,%d,%b:%b" % (now, 3 if resp3 else 2, lengths, b"".join(arguments))
-
-
-def _as_bytes(argument: bytes | str | int) -> bytes:
-    if isinstance(argument, bytes):
-        return argument
-    if isinstance(argument, str):
-        return argument.encode()
-    if isinstance(argument, int) and not isinstance(argument, bool):
-        return b"%d" % argument
-    raise TypeError(f"an argument must be bytes, str or int, not {type(argument).__name__}")
 
 
 def decode_command(command: bytes) -> tuple[int, bool, list[bytes]]:
