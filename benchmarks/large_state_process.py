@@ -3,8 +3,8 @@
 # No postponed annotations: the `State` in this file is made for the class of records that the run has chosen.
 
 import asyncio
-import copy
 import contextlib
+import copy
 import ctypes
 import dataclasses
 import enum
