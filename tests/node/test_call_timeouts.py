@@ -14,7 +14,7 @@ import pytest
 from node_cluster import CONFIG, PATIENCE, Journal
 from raftfast import Node, ProposalTimeout
 from raftfast.node.internals import engine_of
-from raftfast.node.proposer import Timeouts
+from raftfast.node.timeouts import Timeouts
 
 
 @pytest.mark.parametrize("wait", [False, True])

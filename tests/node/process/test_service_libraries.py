@@ -11,7 +11,7 @@ import anyio
 import pytest
 
 from raftfast import Config, Job, Lease, Node, blocking
-from raftfast.node.run import Stage
+from raftfast.node.stage import Stage
 
 pytestmark = pytest.mark.medium
 

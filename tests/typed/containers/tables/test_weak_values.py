@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftfast.typed.containers.tables.job_tables import WeakValues
+from raftfast.typed.containers.tables.weak_values import WeakValues
 
 
 class Value:
