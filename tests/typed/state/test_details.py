@@ -701,7 +701,7 @@ class Unrelated:
         (["class", ["a"], {"class": "antigravity:List"}], False),
         (["item", ["a"], 0, {"record": f"{__name__}:Unrelated", "fields": {}}], False),
         (["item", ["a"], 0, {"type": f"{__name__}:Unrelated", "text": {}}], False),
-        (["item", ["a"], 0, {"type": "fractions:Fraction", "text": "1"}], False),
+        (["item", ["a"], 0, {"type": "string:Template", "text": "1"}], False),
         (["attribute", ["status"], "_value_", "forged"], False),
         (["attribute", ["user"], "__class__", 1], False),
     ],
