@@ -2,7 +2,7 @@
 
     python benchmarks/published.py [--only NAME,NAME | --from NAME] [--list]
 
-A NAME is the anchor of the heading above the table. The whole run takes over an hour, and needs an idle machine. It
+A NAME is the anchor of the heading above the table. The whole run takes two hours, and needs an idle machine. It
 also draws rates.svg again. If a program fails, the others still run, and the exit code is 1.
 """
 
@@ -42,7 +42,7 @@ PAGE = "benchmarks/README.md"
 GUIDE = "docs/throughput.md"
 FIXED_RATE = "python benchmarks/fixed_rate.py --only"
 COMPACTION = f"{FIXED_RATE} compaction --members 3 --kinds"
-LARGE_STATE = "python benchmarks/large_state.py --rounds 3 --only large,valkey"
+LARGE_STATE = "python benchmarks/large_state.py --rounds"
 
 SECTIONS = {
     "compiled-modules": Section(PAGE, ["pytest --benchmark-only"]),
@@ -56,7 +56,13 @@ SECTIONS = {
     "latency-and-cpu-usage-at-moderate-load": Section(GUIDE, [f"{FIXED_RATE} ordinary"]),
     "cpu-time-by-type": Section("docs/reference/sizes.md", ["python benchmarks/record_costs.py"]),
     "cpu-time-of-a-largedict": Section("docs/reference/sizes.md", ["python benchmarks/large_dict_recipes.py"]),
-    "large-states": Section(PAGE, [f"{LARGE_STATE},large-order,large-union,dict", f"{LARGE_STATE} --records 10000000"]),
+    "large-states": Section(
+        PAGE,
+        [
+            f"{LARGE_STATE} 3 --only large,valkey,large-order,large-union,dict",
+            f"{LARGE_STATE} 1 --only large,valkey --records 10000000",
+        ],
+    ),
     "peak-memory": Section(PAGE, ["MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --scales 10"]),
     "on-disk-state-with-sqlite": Section(PAGE, ["python benchmarks/sqlite_state.py"]),
     "compaction-under-load": Section(PAGE, [f"{COMPACTION} raw,dict,counters,queues,slots,order,plain,list,pydantic"]),
