@@ -18,8 +18,9 @@ from raftfast.hot import nodesconf
 def refusal_of_join(join: NodeJoin, live_voters: Iterable[ClusterMember], replace_after: float) -> str:
     """Returns why a node may not join a cluster, or an empty text if it may.
 
-    The leader asks before it appends a NODE_JOIN, whoever has proposed it. `live_voters` are the voters that were heard
-    within `replace_after`. A new cluster has none, so its founders are not checked.
+    The leader asks before it appends a NODE_JOIN, whoever has proposed it. A founder asks for each process of the new
+    cluster. A node that begins alone has joined nobody, so only those that join it later are checked. `live_voters` are
+    the voters that were heard within `replace_after`.
 
     Two live processes under one name are a mistake in the deployment, and the first one stays (PROTOCOL 8.2).
     """
