@@ -95,8 +95,11 @@ def test_one_node_can_have_several_lifespans(new_loop, tmp_path: Path) -> None:
             assert await visits.add() == expected
             assert node._engine is not None
             assert node._engine.auth is not None, "it asks for the secret each time"
+            await sessions.set("a", expected)
+            changes = sessions.watch()
+            await anext(changes)  # a watch reports nothing of a key that came and went before it looked
             await sessions.set("a", expected, ttl=0.01)
-            async for change in sessions.watch():
+            async for change in changes:
                 if change.value is None:
                     break
 
