@@ -10,6 +10,7 @@ after a change. `again` is the cost of each further client of the same kind.
 
 from __future__ import annotations
 
+import argparse
 import gc
 import sys
 import time
@@ -105,4 +106,6 @@ def main(sizes: list[int]) -> None:
 
 
 if __name__ == "__main__":
-    main([int(size) for size in sys.argv[1:]] or [10, 100, 1000])
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("sizes", type=int, nargs="*", default=[10, 100, 1000], help="numbers of members")
+    main(parser.parse_args().sizes)

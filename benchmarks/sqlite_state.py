@@ -7,12 +7,12 @@ The argument is the number of rows of 1 kB. The temporary folder needs a real di
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import json
 import random
 import resource
 import runpy
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from time import monotonic
@@ -84,4 +84,6 @@ def measure(rows: int) -> Iterator[list[str]]:
 
 
 if __name__ == "__main__":
-    print(markdown(measure(int(sys.argv[1]) if sys.argv[1:] else 1_000_000)))
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("rows", type=int, nargs="?", default=1_000_000)
+    print(markdown(measure(parser.parse_args().rows)))
