@@ -101,9 +101,10 @@ def test_member_does_not_get_the_old_snapshot_of_an_earlier_member() -> None:
     assert replayed_by(leader, "c") == 0
 
 
-def test_short_replay_causes_no_compaction() -> None:
-    leader = leader_after(5)
-    assert (replayed_by(leader, "b"), leader.machine.snapshots) == (5, 0)
+@pytest.mark.parametrize(("writes", "replayed", "snapshots"), [(2, 2, 0), (4, 0, 1)])
+def test_only_a_replay_of_over_50_ms_causes_a_compaction(writes: int, replayed: int, snapshots: int) -> None:
+    leader = leader_after(writes)
+    assert (replayed_by(leader, "b"), leader.machine.snapshots) == (replayed, snapshots)
 
 
 @pytest.mark.parametrize("machine", [Slow, Pausing])
