@@ -80,7 +80,7 @@ def arguments_of(function: Any) -> str:
 
 
 def main(target: Path) -> None:
-    target.mkdir()
+    target.mkdir(exist_ok=True)
     lines = []
     for path in MODULES:
         module = importlib.import_module(path)
