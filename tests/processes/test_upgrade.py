@@ -1,4 +1,4 @@
-"""A busy service goes from raftfast 0.17 to level 5, and through a deploy, a lost directory and a restore."""
+"""A busy service goes from raftfast 0.18 to level 6, and through a deploy, a lost directory and a restore."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from releases import release
 from service_process import Process
 
 SCRIPT = Path(__file__).with_name("upgraded_service.py")
-LAST_OF_LEVEL_4 = "f8c8631"
+LAST_OF_LEVEL_5 = "5a65068"
 KINDS = ("command", "key", "amount", "job", "delayed job", "turn")
 PROGRAM = """
 from dataclasses import dataclass
@@ -69,8 +69,8 @@ class Service:
     def __init__(self, folder: Path, started: list[Process]) -> None:
         self.folder = folder
         self.processes = started
-        (folder / "0.17").mkdir()
-        self.old = unpack_release(LAST_OF_LEVEL_4, folder / "0.17")["PYTHONPATH"]
+        (folder / "0.18").mkdir()
+        self.old = unpack_release(LAST_OF_LEVEL_5, folder / "0.18")["PYTHONPATH"]
         for number in (1, 2):
             (folder / f"program-{number}").mkdir()
             shutil.copy(release(number, PROGRAM).__file__, folder / f"program-{number}/program.py")
@@ -174,7 +174,7 @@ class Service:
         for process in self.processes:
             assert not process.ask("migrate")
             assert not process.ask("is_lock_free")
-            assert process.status()["level"] < 5 or not any(process.ask("add_equal_amounts"))
+            assert not any(process.ask("add_equal_amounts"))
             assert "different states" not in process.log.read_text()
             process.ask("resume")
         assert list(self.folder.glob("data-*/differed-*")) == []
@@ -197,26 +197,23 @@ def test_no_write_is_lost_and_no_member_is_repaired(tmp_path: Path, started: lis
     service.restart(clients[0], kill=True, is_old=True)
     service.restart(service.leader(), kill=True, is_old=True)
 
-    # An upgrade at level 4, in which a member goes back.
+    # An upgrade at level 5, in which a member goes back.
     for member, kill in zip(members, (False, True, False), strict=True):
-        service.restart(member, kill=kill, max_level=4)
+        service.restart(member, kill=kill, max_level=5)
     back = service.leader()
     service.restart(back, kill=True, is_old=True)
     service.all_write()
-    service.restart(back, kill=False, max_level=4)
+    service.restart(back, kill=False, max_level=5)
     for client, kill in zip(clients, (True, False), strict=True):
         service.restart(client, kill=kill)
     service.check(service.acknowledged())
 
-    # At the step to level 5, members have restored their snapshots at different times.
+    # At the step to level 6, members have restored their snapshots at different times.
     for member in members:
-        below_5 = service.acknowledged()["command"]
-        assert member.status()["level"] == 4
+        assert member.status()["level"] == 5
         service.restart(member, kill=member is members[1])
-    service.until(lambda: all(each.status()["level"] == 5 for each in started), "level 5")
+    service.until(lambda: all(each.status()["level"] == 6 for each in started), "level 6")
     service.all_write(("command",))
-    service.all_write(("command",))  # a call from before the step has ended by now
-    written = {each: len(each.said("wrote")) for each in started}
     service.restart(service.leader(), kill=True)
     service.check(service.acknowledged())
 
@@ -236,7 +233,6 @@ def test_no_write_is_lost_and_no_member_is_repaired(tmp_path: Path, started: lis
 
     # All members lose theirs, some writes after a backup.
     backed_up = service.acknowledged()
-    from_5 = service.acknowledged(written)["command"] & backed_up["command"]
     backup = tmp_path / "backup"
     raftfast("backup", service.peers[members.index(lost)], "--out", backup, "--secret-file", service.secret)
     service.all_write(("command",))
@@ -253,9 +249,6 @@ def test_no_write_is_lost_and_no_member_is_repaired(tmp_path: Path, started: lis
     clients[0].ask("mark")
     state = service.check(backed_up, service.acknowledged(written))
 
-    # Objects that were shared below level 5 are split on all members, and later ones have stayed shared.
+    # Objects that either release has shared are still shared.
     assert state["marked"] == state["marked rows"]
-    assert below_5
-    assert from_5
-    assert below_5.isdisjoint(state["marked"])
-    assert from_5 <= set(state["marked"])
+    assert backed_up["command"] <= set(state["marked"])

@@ -1,4 +1,4 @@
-"""A member or client that uses a `State` and each shared container all the time. It runs on raftfast 0.17 too.
+"""A member or client that uses a `State` and each shared container all the time. It runs on raftfast 0.18 too.
 
 The environment has the settings of its node, and the module `program` has its class. It prints `["wrote", KIND, LABEL]`
 for each acknowledged write, and `["failed", ERROR]` for any other. A line on standard input names a function of
@@ -21,12 +21,9 @@ from typing import Any
 from program import Ledger
 
 import raftfast
-from raftfast.version import LEVEL
+from raftfast.node import divergence
 
-if LEVEL >= 5:
-    from raftfast.node import divergence
-
-    divergence.PACE = divergence.PACE._replace(factor=20, hurried_factor=20)  # or a comparison can be minutes away
+divergence.PACE = divergence.PACE._replace(factor=20, hurried_factor=20)  # or a comparison can be minutes away
 
 DAY = timedelta(days=1)
 LIFE = secrets.randbits(30) * 10**6

@@ -16,7 +16,7 @@ import pytest
 
 from client_cluster import site, until
 from node_cluster import PATIENCE
-from raftfast import Config, Node, RaftError, Rejected, StorageError, cli
+from raftfast import Node, RaftError, Rejected, StorageError, cli
 from raftfast.core.member import Need
 from raftfast.node.internals import run_of
 from raftfast.runtime.snapshots.compaction import Compaction
@@ -198,16 +198,6 @@ async def test_graceful_stop_before_the_replay_does_not_vouch_for_the_killed_run
         await deployed(cluster, kinds, shops["first"], [1])
         await until(lambda: all(node.ready for node in cluster.nodes))
         assert [node.state.balance for node in cluster.nodes] == [100] * 3
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("quick_comparisons")
-async def test_cluster_below_level_5_does_not_wait_for_a_snapshot(shops) -> None:
-    kinds = [shops["first"]]
-    async with Cluster(3, state=lambda: kinds[-1](), config=Config(node_timeout=1.0, max_level=4)) as cluster:
-        await paid_and_killed(cluster, [0, 1, 2])
-        await deployed(cluster, kinds, shops["rewritten"], [0, 1, 2])
-        await until(lambda: all(node.ready and node.state.balance == 100 for node in cluster.nodes))
 
 
 @pytest.mark.slow

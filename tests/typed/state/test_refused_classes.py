@@ -120,7 +120,7 @@ def unchecked(monkeypatch: pytest.MonkeyPatch) -> Callable[[type[State]], Any]:
 
 
 def node_in(folder: Path, state: State) -> Any:
-    return raftfast.Node(folder, state=state, config=raftfast.Config(max_level=4))
+    return raftfast.Node(folder, state=state)
 
 
 class Labels(dict):
