@@ -21,10 +21,11 @@ from typing import Any, get_args, get_origin
 
 from raftfast.errors import describe
 from raftfast.typed.values.annotations import class_hints
+from raftfast.typed.values.definitions import definition_of
 
 from .local_values import is_chance, is_local, is_local_call
 from .set_order import SetOrder
-from .syntax import definition_of, drop_reports, text_of, unread_in
+from .syntax import drop_reports, text_of, unread_in
 
 _CONSTANTS = (bool, int, float, str, bytes, Decimal, date, timedelta)
 
