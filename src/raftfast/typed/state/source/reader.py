@@ -8,7 +8,6 @@ import inspect
 import logging
 import os
 import sys
-import sysconfig
 import zlib
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -22,6 +21,7 @@ from typing import Any, get_args, get_origin
 from raftfast.errors import describe
 from raftfast.typed.values.annotations import class_hints
 from raftfast.typed.values.definitions import definition_of
+from raftfast.typed.values.own_code import is_library
 
 from .local_values import is_chance, is_local, is_local_call
 from .set_order import SetOrder
@@ -34,14 +34,11 @@ _BUILTIN_METHODS = frozenset(name for kind in (dict, list, set, deque, str, byte
 _SELF = object()
 """The value of the first argument of a method of the state."""
 
+_CACHED = type(cache(print))
+
 _Names = dict[str, Any]
 
 _log = logging.getLogger("raftfast.node")
-
-
-@cache
-def _library_folders() -> tuple[str, ...]:
-    return tuple(os.path.join(sysconfig.get_path(name), "") for name in ("stdlib", "purelib", "platlib"))
 
 
 def _is_constant(value: object) -> bool:
@@ -89,12 +86,7 @@ class Sources:
 
     def is_users(self, definition: Any) -> bool:
         """Returns whether a function or class is in the package of the state, or in no library."""
-        package = (definition.__module__ or "").partition(".")[0]
-        if package == self.state.__module__.partition(".")[0]:
-            return True
-        path = getattr(sys.modules.get(definition.__module__), "__file__", None)
-        is_installed = path is None or path.startswith(_library_folders()) or "-packages" + os.sep in path
-        return not is_installed and package != "raftfast"
+        return not is_library(definition.__module__, self.state)
 
 
 class Source:
@@ -194,7 +186,7 @@ class Source:
                     value = getattr(base, node.attr, None)
         kind = type(value)
         is_plain = issubclass(kind, (type, *_CONSTANTS)) or kind.__module__ == "builtins"
-        is_known = value is os.environ or kind is self._sources.command_class or kind is type(_library_folders)
+        is_known = value is os.environ or kind is self._sources.command_class or kind is _CACHED
         return value if is_plain or is_known else None
 
     def _search(self, root: ast.AST, names: _Names, unread: Container[ast.AST] = ()) -> None:
