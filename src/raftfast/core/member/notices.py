@@ -1,4 +1,4 @@
-"""Sends and handles notices, by which members tell each other of a slow link, a lag or a missing link.
+"""Sends and handles notices, by which members tell each other of a slow link, a lag, a missing link or a stop.
 
 A notice is a MODULE message, or a message about reads with the number `NO_READ`. Valkey's nodes get none.
 """
@@ -13,6 +13,9 @@ from raftfast.core.replication.links import LinkInfo, Links
 from raftfast.core.replication.message_table import BYTES_ARRIVE, LOST_ENTRIES, NO_LINK, overdue_notice
 from raftfast.core.snapshots.sender import SnapshotSender
 from raftfast.version import since
+
+STOP_NOTICE = m.Module(int.from_bytes(b"raftquit"), 0, b"")
+"""The message that a member sends to the others at each heartbeat while it stops gracefully."""
 
 
 class Notices:
@@ -37,6 +40,12 @@ class Notices:
         for info in self._links.outbound.values():
             if info.level >= since.CALLS:
                 self._links.send(info, notice, now)
+
+    def announce_stop(self, now: float) -> None:
+        """Uses each member's own link, so that no notice arrives after that member has reached the next process."""
+        for info in self._links.inbound.values():
+            if not info.is_valkey:
+                self._links.send(info, STOP_NOTICE, now)
 
     def report_older_clients(self, now: float) -> None:
         """Tells all members of the clients here that hold the next level back. Any of them may lead next."""
@@ -97,6 +106,10 @@ class Notices:
         leadership = self._context.raft.leadership
         if leadership is not None and info.node_id in leadership.peers:
             leadership.peers[info.node_id].shut_out_at = self._context.now
+
+    def on_stop(self, info: LinkInfo) -> None:
+        if info.outbound:
+            self._context.raft.stopping_peers.add(info.node_id or "")
 
     def on_older_clients(self, info: LinkInfo, message: m.Module) -> None:
         context = self._context
