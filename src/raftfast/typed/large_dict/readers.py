@@ -79,7 +79,7 @@ class Guard(Generic[V]):
         """Copies a kept value. The caller must hold the lock."""
         found = walk.Walk()
         found.visit(self._format.outline, (), value)
-        if not (found.odd or found.keyed or found.attributes):
+        if not (found.odd or found.keyed or found.attributes or found.shared):
             with suppress(Refused):
                 return self._format.values.encode(value, self._format.depth)
         return (deep_copy(value, self._format.opened),)

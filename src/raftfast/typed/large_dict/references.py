@@ -5,12 +5,20 @@ from __future__ import annotations
 import gc
 import sys
 from collections import Counter, deque
-from copy import deepcopy
+from contextlib import suppress
+from copy import copy, deepcopy
+from inspect import ismemberdescriptor
 from typing import Any, TypeVar
 
 _T = TypeVar("_T")
 
 CONTAINERS = (dict, list, tuple, set, frozenset, deque)
+
+_MAX_UNLINKED = 30
+"""So many records in a chain leave `deepcopy` enough of the stack."""
+
+_RANKS = {tuple: 1, frozenset: 2}
+"""A hash may read other records, then tuples, and then frozensets. So a copy gets those before its other parts."""
 
 _SCALARS = {type(None), bool, int, float, str, type}
 
@@ -43,8 +51,36 @@ def held_parts(values: dict[Any, Any], key: Any, known: int, opened: tuple[type,
 
 def deep_copy(value: _T, opened: tuple[type, ...]) -> _T:
     """Returns a deep copy. If a part can't be copied, such as a lock, only those of the `opened` classes are."""
+    parts, references = parts_of([value], opened)
+    references[id(value)] += 1
+    records = [each for each in parts.values() if isinstance(each, opened) and not isinstance(each, CONTAINERS)]
+    if len(records) <= _MAX_UNLINKED and all(references[id(each)] == 1 for each in records):
+        records = []
     try:
-        return deepcopy(value)
+        return _copied(value, records, {})
     except TypeError:
-        parts, _ = parts_of([value], opened)
-        return deepcopy(value, {each: part for each, part in parts.items() if not isinstance(part, opened)})
+        return _copied(value, records, {each: part for each, part in parts.items() if not isinstance(part, opened)})
+
+
+def _copied(value: _T, records: list[Any], memo: dict[int, Any]) -> _T:
+    """Copies these records one by one. `deepcopy` would recurse along a chain, and hash empty records in a cycle."""
+    memo |= {id(each): copy(each) for each in records}
+    places = [place for each in reversed(records) for place in _places(each, memo[id(each)])]
+    places.sort(key=lambda place: 0 if id(place[2]) in memo else _RANKS.get(type(place[2]), 3))
+    for put, where, part in places:
+        put(where, deepcopy(part, memo))
+    return deepcopy(value, memo)
+
+
+def _places(record: Any, new: Any) -> list[tuple[Any, Any, Any]]:
+    """Returns for each attribute of a record a function that sets it in the copy, and both its arguments."""
+    if new is record:  # its `__copy__` says that it never changes
+        return []
+    attributes = getattr(record, "__dict__", {})
+    places = [(vars(new).__setitem__, name, part) for name, part in list(attributes.items())]
+    for base in type(record).__mro__:
+        for name, slot in vars(base).items():
+            if ismemberdescriptor(slot) and name not in ("__dict__", "__weakref__"):
+                with suppress(AttributeError):  # the slot is empty
+                    places.append((slot.__set__, new, slot.__get__(record)))
+    return [place for place in places if type(place[2]) not in _SCALARS]

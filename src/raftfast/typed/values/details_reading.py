@@ -16,7 +16,9 @@ from . import walk
 from .classes import Classes, can_make
 from .describing import BASES, Factory, base_of
 from .encoding import form_of
+from .generics import with_arguments
 from .library_types import SECRET
+from .linking import Linker, Pending
 from .outlines import attributes_of, outline_of, part_of, possible
 from .records import RecordShape, run_or_warn
 from .shapes import ABSENT, DictLike, Malformed, Unreadable, shown
@@ -25,7 +27,7 @@ from .walk_kinds import SCALARS, Kind
 _ORDER = {"value": 0, "class": 0, "same": 1}
 """These kinds replace objects, so they come before all that refer to objects."""
 
-_set = object.__setattr__
+_CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 
 
 class DetailReader:
@@ -36,10 +38,22 @@ class DetailReader:
         self._fields = fields
         self._outlines = outlines
         self._keys: dict[int, tuple[Any, list[Any]]] = {}
+        self._generics: dict[str, type] = {}
+        self._linker = Linker()
         self._numbered: dict[int, Any] = {}
+        self._open: set[int] = set()
+        """The numbers of the values that still lack their parts."""
+        self._promised: dict[int, tuple[Pending, walk.Outline | None]] = {}
+        """By its number, the stand-in and the hint of each value that was needed before it existed."""
+        self._underived: set[int] = set()
+        """The records whose code must wait for the linker."""
+        self._undo: dict[int, tuple[Callable[[], object], list[Any], bool]] = {}
+        """For each value that the code of a record may have changed, the result of `_undoing`."""
         self._moved: dict[str, Any] = {}
         """The new first place of each shared value whose first place was in a field that this program has deleted."""
         self._shared: set[int] = set()
+        self._later_places: set[str] = set()
+        """The paths at which a shared value comes again."""
         self._outdated: dict[int, tuple[int, Any]] = {}
         """The records with code of their own in which a part was replaced, each with the depth of that part."""
         self._attributes: list[tuple[Any, str, Any]] = []
@@ -53,8 +67,9 @@ class DetailReader:
                 self._apply(kind, path, data)
             for _, record in sorted(self._outdated.values(), key=lambda each: each[0]):
                 self._derive(record)
+            self._undo_all()
             for value, name, attribute in self._attributes:
-                self._set_attribute(value, name, attribute)
+                self._set_attribute(_final(value), name, _final(attribute))
         except Unreadable:
             raise
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:
@@ -66,23 +81,26 @@ class DetailReader:
             return
         value = self._at(path)
         if kind == "same":
+            self._later_places.add(repr(path))
             if value is not ABSENT:
                 self._share(path, value, *data)
         elif kind == "attribute":
             name, description = data
-            self._attributes.append((value, name, self._built(description)))
+            self._attributes.append((value, name, self._whole(description)))
         elif kind == "no attribute":
-            self._attributes.append((value, *data, ABSENT))
+            # The writer looks at a shared record only in its first place, so it misses the attributes in the others.
+            if self._later_places.isdisjoint(repr(path[: at + 1]) for at in range(len(path))):
+                self._attributes.append((value, *data, ABSENT))
         elif kind == "keys":
             outline = self._outline_at(path)
             hint = part_of(outline, value, None, is_key=isinstance(value, dict | DictLike))
-            self._replace_keys(path, value, [self._built(each, hint) for each in data[0]])
+            self._replace_keys(path, value, [self._whole(each, hint) for each in data[0]])
         elif kind not in _ORDER:
             raise Malformed("has a detail of an unknown kind")
         elif value is ABSENT or isinstance(value, DictLike):  # a release has changed the field
             pass
         elif kind == "value":
-            self._put(self._fields, path, self._built(*data))
+            self._put(self._fields, path, self._whole(*data))
         else:
             new = self._empty(base_of(value), *data)
             self._put(self._fields, path, _filled(new, base_of(value), value))
@@ -97,7 +115,7 @@ class DetailReader:
                 raise Malformed("has an item that does not fit")
             if isinstance(self._fields.get(name), DictLike):
                 raise Unreadable(f"has a value in {name} that can't be a LargeDict")
-            self._fields[name] = self._built(description, outline)
+            self._fields[name] = self._whole(description, outline)
             return
         position, *item = data
         field = self._fields[name]
@@ -105,7 +123,7 @@ class DetailReader:
         if type(position) is not int or len(item) != 1 + is_dict or not (is_dict or type(field) is list):
             raise Malformed("has an item that does not fit")
         hints = [part_of(outline, {}, None, is_key=True), part_of(outline, {} if is_dict else [], None)]
-        built = list(map(self._built, item, hints[-len(item) :]))
+        built = list(map(self._whole, item, hints[-len(item) :]))
         hash(built[0] if is_dict else None)
         self.items.setdefault(name, []).append([position, *built])
 
@@ -122,6 +140,7 @@ class DetailReader:
 
     def _replace_keys(self, path: list[Any], value: Any, keys: list[Any]) -> None:
         self._keys.pop(id(value), None)
+        self._undo_all()
         if isinstance(value, dict):
             base: Any = OrderedDict if isinstance(value, OrderedDict) else dict
             items = dict(zip(keys, base.values(value), strict=True))
@@ -228,38 +247,77 @@ class DetailReader:
                 value.__pydantic_private__[name] = attribute
         elif not (ismemberdescriptor(found) or (kind.__dictoffset__ and not hasattr(type(found), "__get__"))):
             return  # a release has made it a property, or has given the class slots
-        elif attribute is not ABSENT:
-            _set(value, name, attribute)
         elif ismemberdescriptor(found):
-            object.__delattr__(value, name)
-        else:
+            found.__delete__(value) if attribute is ABSENT else found.__set__(value, attribute)
+        elif attribute is ABSENT:
             vars(value).pop(name, None)
+        else:  # before Python 3.13, `object.__setattr__` refuses a msgspec struct
+            vars(value)[name] = attribute
 
     def _derive(self, record: Any) -> None:
-        """Runs the code that gives a record its attributes, and undoes what that does to the fields."""
+        """Runs the code that gives a record its attributes, and undoes what that does to the fields.
+
+        All records may lead to each other. So the parts of those that an earlier call has met wait for `_undo_all`.
+        """
         shape: Any = self._classes.record_of(type(record))
-        undo = [self._undoing(each) for each in self._classes.reachable(record)]
+        steps = {}
+        left = [record]
+        while left:
+            value = left.pop()
+            if type(value) not in SCALARS and id(value) not in steps:
+                is_new = id(value) not in self._undo
+                if is_new:
+                    self._undo[id(value)] = self._undoing(value)
+                steps[id(value)], parts, is_record = self._undo[id(value)]
+                if is_new or value is record or not is_record:
+                    left += parts
         run_or_warn(shape.name, shape.adapter.derive, record, shape.adapter.values(record))
-        for step in filter(None, undo):
+        for step in steps.values():
             step()
 
-    def _undoing(self, value: Any) -> Callable[[], object] | None:
-        """Returns a function that gives a record or container its present parts again."""
+    def _undo_all(self) -> None:
+        for step, _, _ in self._undo.values():
+            step()
+        self._undo.clear()
+
+    def _undoing(self, value: Any) -> tuple[Callable[[], object], list[Any], bool]:
+        """Returns a function that gives a value its present parts again, those parts, and whether it is a record."""
         if (shape := self._classes.record_of(type(value))) is not None:
             fields = shape.adapter.values(value)
             if id(value) in self._shared:  # its first place has given it its attributes
                 self._attributes[:0] = [(value, *each) for each in attributes_of(shape, value).items()]
             is_whole = all(each is not ABSENT for each in fields.values())
-            return partial(shape.adapter.fill, value, fields) if is_whole else None
+            return partial(shape.adapter.fill, value, fields) if is_whole else lambda: value, [*fields.values()], True
         base = base_of(value)
-        if base not in (dict, list, set, deque):
-            return None
-        return partial(_refill, value, base, dict(value) if base is dict else list(value))
+        if base is dict:
+            return partial(_refill, value, dict, dict(value)), [*dict.keys(value), *dict.values(value)], False
+        if base in (list, set, deque):
+            content = set(value) if base is set else list(value)  # a set keeps the hashes
+            return partial(_refill, value, base, content), list(content), False
+        return lambda: value, list(value) if base in _CONTAINERS else [], False
 
     # ------------------------------------------------------------------ descriptions
 
-    def _built(self, description: Any, outline: walk.Outline | None = None) -> Any:
+    def _whole(self, description: Any, outline: walk.Outline | None = None) -> Any:
         """Returns the value that a `Describer` has described."""
+        value = self._built(description, outline)
+        if self._linker.waits:
+            if self._promised:
+                raise Malformed("refers to a value that it lacks")
+            self._linker.finish(self._derive_linked)
+            self._underived.clear()
+        return _final(value)
+
+    def _derive_linked(self, values: list[Any]) -> None:
+        for record in values:
+            if id(record) in self._underived:
+                self._derive(record)
+        for value in values:  # the linker may fill them again
+            if id(value) in self._undo:
+                self._undo.pop(id(value))[0]()
+
+    def _built(self, description: Any, outline: walk.Outline | None = None) -> Any:
+        """Returns a value or a `Pending`. Neither is complete while the linker waits."""
         if type(description) in SCALARS:
             return description
         if type(description) is not dict:
@@ -267,7 +325,7 @@ class DetailReader:
         if SECRET in description:
             return self._built(description[SECRET], outline)
         if "again" in description:
-            return self._numbered[description["again"]]
+            return self._again(description["again"], outline)
         if "at" in description:
             value = self._at(description["at"])
             if value is ABSENT or isinstance(value, DictLike):
@@ -284,11 +342,19 @@ class DetailReader:
             kind = self._class(description, "type", object, outline)
             if not self._classes.is_single(kind):
                 raise Unreadable(f"has a {shown(kind.__name__)}, which is no supported type")
-            return self._noted(description, form_of(kind).read(description["text"]))
+            return self._closed(description, form_of(kind).read(description["text"]))
         value = self._record(description, outline) if "record" in description else self._built_in(description, outline)
         for name, each in description.get("attributes", {}).items():
             self._attributes.append((value, name, self._built(each)))
         return value
+
+    def _again(self, number: int, outline: walk.Outline | None) -> Any:
+        if number not in self._numbered:
+            self._numbered[number] = self._linker.promise()
+            self._promised[number] = self._numbered[number], outline
+        self._linker.waits |= number in self._open
+        value = self._numbered[number]
+        return value if self._linker.waits else _final(value)
 
     def _member(self, description: dict[str, Any], outline: walk.Outline | None) -> Any:
         kind = self._class(description, "enum", Enum, outline)
@@ -298,9 +364,19 @@ class DetailReader:
             raise Unreadable(f"has {kind.__name__}.{shown(description['name'])}, which this program lacks")
         return kind.__members__[description["name"]]
 
-    def _noted(self, description: dict[str, Any], value: Any) -> Any:
+    def _opened(self, description: dict[str, Any], empty: Any) -> None:
+        """Notes a value before its parts, which may refer to it. An immutable one does not exist yet, and is None."""
+        if "number" in description and empty is not None:
+            self._numbered[description["number"]] = empty
+            self._open.add(description["number"])
+
+    def _closed(self, description: dict[str, Any], value: Any) -> Any:
         if "number" in description:
-            self._numbered[description["number"]] = value
+            number = description["number"]
+            self._numbered[number] = value
+            self._open.discard(number)
+            if number in self._promised:
+                self._linker.keep(self._promised.pop(number)[0], value)
         return value
 
     def _class(self, description: dict[str, Any], key: str, base: type, outline: walk.Outline | None) -> Any:
@@ -311,7 +387,20 @@ class DetailReader:
             hinted = [each for each in hinted if description[key].endswith((f":{each.__name__}", f".{each.__name__}"))]
         if description.get("is_hinted") and len(hinted) == 1:
             return hinted[0]
-        return self._classes.named(base, description[key])
+        return self._named(base, description[key])
+
+    def _named(self, base: type, name: str) -> Any:
+        if name not in self._generics:
+            try:
+                return self._classes.named(base, name)
+            except Unreadable:
+                start, bracket, rest = name.partition("[")
+                if not bracket or self._classes.record_of(generic := self._classes.named(base, start)) is None:
+                    raise
+                if (kind := with_arguments(generic, f"{generic.__name__}[{rest}")) is None:
+                    raise
+                self._generics[name] = kind
+        return self._generics[name]
 
     def _record(self, description: dict[str, Any], outline: walk.Outline | None) -> Any:
         """`RecordShape.make` would take each field for what its hint says."""
@@ -322,38 +411,43 @@ class DetailReader:
         if shape is None or not (self._classes.is_hinted(kind) or stored.keys() == shape.fields.keys()):
             raise Unreadable(f"has a {shown(kind.__name__)} that this version of the program can't read")
         own = own or outline_of(shape)
-        record = self._noted(description, shape.adapter.new())  # before its fields, which may refer to it
+        empty = shape.adapter.new()
+        self._opened(description, empty)
         values = {}
         for name, each in stored.items():
             if name in shape.fields:
                 values[name] = self._built(each, own.parts[own.names.index(name)] if name in own.names else None)
             else:
                 shape.skip(name, _as_text(each))
-        values = {name: values[name] if name in values else each.missing() for name, each in shape.fields.items()}
-        record = self._noted(description, shape.adapter.fill(record, values))
+        parts = [values[name] if name in values else each.missing() for name, each in shape.fields.items()]
+        record = self._linker.filled(empty, partial(_with_fields, shape, empty), parts)
         if shape.adapter.derive is not None:
-            self._derive(record)
-        return record
+            self._underived.add(id(record)) if self._linker.waits else self._derive(record)
+        return self._closed(description, record)
 
     def _built_in(self, description: dict[str, Any], outline: walk.Outline | None) -> Any:
         (name,) = BASES.keys() & description.keys()
         base, stored = BASES[name], description[name]
-        value = self._noted(description, self._empty(base, description))
+        value = self._empty(base, description)
         if base is deque:
             deque.__init__(value, (), description["maxlen"])
-        if base not in (dict, list, tuple, set, frozenset, deque):
+        if base not in _CONTAINERS:
             if type(plain := self._built(stored)) is not base:
                 raise Malformed("has a value that does not fit")
             return _filled(value, base, plain)
-        if base is not dict:
+        empty = None if base in (tuple, frozenset) else value
+        self._opened(description, empty)
+        if base is dict:
+            keys, items = [], []
+            key_hint = part_of(outline, value, None, is_key=True)
+            for described_key, item in zip(stored[::2], stored[1::2], strict=True):
+                keys.append(key := self._built(described_key, key_hint))
+                items.append(self._built(item, part_of(outline, value, key if isinstance(key, str) else None)))
+            parts, hashed = keys + items, len(keys)
+        else:
             parts = [self._built(each, part_of(outline, value, at)) for at, each in enumerate(list.__iter__(stored))]
-            return _filled(value, base, parts)
-        items = {}
-        key_hint = part_of(outline, value, None, is_key=True)
-        for described_key, item in zip(stored[::2], stored[1::2], strict=True):
-            key = self._built(described_key, key_hint)
-            items[key] = self._built(item, part_of(outline, value, key))
-        return _filled(value, dict, items)
+            hashed = len(parts) if base in (set, frozenset) else 0
+        return self._closed(description, self._linker.filled(empty, partial(_with_parts, value, base), parts, hashed))
 
     def _empty(self, base: Any, description: dict[str, Any]) -> Any:
         """Returns an empty value of a built-in class, or of the subclass that is described. It runs no constructor."""
@@ -387,6 +481,24 @@ def _filled(empty: Any, base: Any, content: Any) -> Any:
     else:
         return base.__new__(type(empty), content)
     return empty
+
+
+def _final(value: Any) -> Any:
+    return value.value if type(value) is Pending else value
+
+
+def _with_fields(shape: RecordShape, record: Any, parts: list[Any]) -> Any:
+    return shape.adapter.fill(record, dict(zip(shape.fields, parts, strict=True)))
+
+
+def _with_parts(value: Any, base: Any, parts: list[Any]) -> Any:
+    """Takes the keys of a dict, and then its items."""
+    if base in (tuple, frozenset):
+        return base.__new__(type(value), parts)
+    half = len(parts) // 2
+    content = dict(zip(parts[:half], parts[half:], strict=True)) if base is dict else parts
+    _refill(value, base, set(content) if base is set else content)
+    return value
 
 
 def _refill(container: Any, base: Any, content: Any) -> None:

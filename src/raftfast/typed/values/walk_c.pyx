@@ -71,6 +71,7 @@ cdef class Walk:
     cdef readonly bint has_objects
     cdef dict ranges
     cdef list copies
+    cdef set in_keys
     cdef bint is_unchecked, is_busy
     cdef int in_key, in_deriving, depth
     cdef unsigned int seen
@@ -88,6 +89,7 @@ cdef class Walk:
         self.first, self.deriving = {}, {}
         self.shared, self.odd, self.keyed, self.attributes, self.copies = [], [], [], [], []
         self.has_objects = False
+        self.in_keys = set()
         return 0
 
     cdef inline int begin(self, tuple path) except -1:
@@ -104,7 +106,7 @@ cdef class Walk:
 
     cdef inline int forget(self) except -1:
         self.is_busy = False
-        return self.reset() if self.first or self.has_findings() else 0
+        return self.reset() if self.first or self.in_keys or self.has_findings() else 0
 
     def visit(self, Outline outline not None, tuple path not None, value):
         self.begin(path)
@@ -189,7 +191,9 @@ cdef class Walk:
             return self.note_odd(outline, value) if chosen is None else self.look(<Outline?>chosen, value, is_held)
         if outline.kind < CLOSED:
             return False if self.is_exact(outline, value) else self.note_odd(outline, value)
-        if not is_held or self.in_key or outline.cls is frozenset:
+        if is_held and self.in_key:
+            return self.look_into_key(outline, value)
+        if not is_held or outline.cls is frozenset:
             return self.look_into(outline, value)
         key = id_of(value)
         path = self.path()
@@ -202,6 +206,17 @@ cdef class Walk:
         if not found:
             del self.first[key]
         return found
+
+    cdef bint look_into_key(self, Outline outline, value) except -1:
+        key = id_of(value)
+        if key in self.in_keys:
+            self.is_unchecked = True
+            return True
+        self.in_keys.add(key)
+        if self.look_into(outline, value):
+            return True
+        self.in_keys.remove(key)
+        return False
 
     cdef inline bint is_exact(self, Outline outline, value) except -1:
         cdef int overflow = 0

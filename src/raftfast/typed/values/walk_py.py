@@ -83,6 +83,8 @@ class Walk:
 
         The second list has three items for each: its path, and the start and the stop of its slice of `attributes`.
         """
+        self._in_keys: set[int] = set()
+        """Does what `first` does for the values inside keys, to which no path leads."""
         self._is_unchecked = False
         """Whether only writing can tell that all values are valid."""
 
@@ -151,7 +153,9 @@ class Walk:
                 return self._note_odd(outline, value)
             self._is_unchecked |= type(value) is int and not -_MAX_INT <= value < _MAX_INT
             return False
-        is_held = is_held and not self._in_key and outline.cls is not frozenset
+        if is_held and self._in_key:
+            return self._look_into_key(outline, value)
+        is_held = is_held and outline.cls is not frozenset
         if is_held:
             if id(value) in self.first:
                 self.shared.append((tuple(self._path), self.first[id(value)]))
@@ -160,6 +164,15 @@ class Walk:
         found = self._look_into(outline, value)
         if is_held and not found:
             del self.first[id(value)]
+        return found
+
+    def _look_into_key(self, outline: Outline, value: Any) -> bool:
+        if id(value) in self._in_keys:
+            self._is_unchecked = True
+            return True
+        self._in_keys.add(id(value))
+        if not (found := self._look_into(outline, value)):
+            self._in_keys.remove(id(value))
         return found
 
     def _note_odd(self, outline: Outline, value: Any) -> bool:
