@@ -97,6 +97,19 @@ def test_name_that_state_uses_is_refused(name: str) -> None:
             kind()
 
 
+@pytest.mark.parametrize("name", ["register", "mro"])
+def test_name_of_the_metaclass_is_free(name: str) -> None:
+    def count(self: Any, amount: int) -> None:
+        self.total += amount
+
+    kind = class_with({"total": int}, **{name: command(count)})
+    state = kind()
+    state.apply(1, getattr(kind, name).encode(2))
+    assert state.total == 2
+    assert vars(class_with({name: list[int]})()) == {name: []}
+    assert vars(class_with({name: int}, **{name: 3})()) == {name: 3}
+
+
 def test_class_with_its_own_snapshot_may_not_assign_inner(tmp_path: Path) -> None:
     kind = class_with({}, __init__=lambda self: setattr(self, "_inner", {}), snapshot=list, restore=print)
     with pytest.raises(TypeError, match=r"Shop\._inner: State itself uses this name"):
