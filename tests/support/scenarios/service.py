@@ -16,8 +16,8 @@ from raftfast.runtime.engine import Engine
 from raftfast.runtime.facts import NodeFacts
 from raftfast.runtime.procedures import Procedure, send_calls
 from raftfast.typed.containers.base import TableAccess
+from raftfast.typed.containers.fences import checked, conditions_of, fences_for
 from raftfast.typed.containers.queues.stopping import hand_back
-from raftfast.typed.containers.tables.conditions import checked, conditions_for
 from raftfast.typed.router import TABLES, Router
 
 from .loop import NodeLoop
@@ -112,8 +112,8 @@ class Service(NodeFacts):
         return cast(Engine, self)
 
     def _propose(self, command: bytes) -> Awaitable[bytes | None]:
-        conditions = conditions_for(TABLES + command, self)
-        return checked(self._submit(command + conditions)) if conditions else self._submit(command)
+        fences = fences_for(TABLES + command, self)
+        return checked(self._submit(command + conditions_of(fences)), fences) if fences else self._submit(command)
 
     def _submit(self, command: bytes) -> asyncio.Future[bytes | None]:
         if command.startswith(b"undo_fetch") and self.loop.is_alive and not self.is_alive and self._has_warned_of_reset:
