@@ -72,7 +72,8 @@ async def test_killed_lone_node_refuses_and_names_both_ways_out(shops, tmp_path,
     await pay_and_die(folder, shops["first"])
     for _ in range(2):
         with pytest.raises(
-            StorageError, match=r"calls of pay, .* its body\. Start the previous .*RAFTFAST_REPLAY=pay "
+            StorageError,
+            match=r"calls of pay, .* its body\. If .* crashes .*RAFTFAST_REPLAY=pay .*start the previous",
         ):
             await Node(folder, state=shops["changed"](), mode=mode).start()
     if way_out == "the variable":
@@ -174,7 +175,7 @@ async def test_killed_members_get_the_state_from_one_with_the_previous_release(s
             await cluster.leader()
             assert await asyncio.to_thread(cli.run, ["status", f"127.0.0.1:{cluster.nodes[0].bus_port}"]) == 0
             status = capsys.readouterr().out
-            assert re.search("calls of pay.*Start the previous release.*RAFTFAST_REPLAY=pay", status)
+            assert re.search("calls of pay.*RAFTFAST_REPLAY=pay.*start the previous release", status)
             assert not any(node.ready for node in cluster.nodes)
             with pytest.raises(Rejected, match="keeps its log"):
                 await cluster.nodes[1].compact()
