@@ -8,6 +8,8 @@ It holds the object itself, as in Python. But it gets a copy if the value
 
 A constant of the program, which a command must not change, is replaced by a copy wherever the value has it. Likewise,
 `Order(status="paid")` gets the member of its enum.
+
+From `since.ASSIGNED_DETAILS` on, a value needs no text (`inspection`), and a copy has its details (`copies`).
 """
 
 from __future__ import annotations
@@ -15,22 +17,33 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from copy import copy as shallow_copy
-from enum import Enum
 from functools import partial
 from itertools import starmap
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftfast.typed.values import walk
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form
 from raftfast.typed.values.losses import shapes_inside
 from raftfast.typed.values.outlines import alternative_for, outline_of, part_of
 from raftfast.typed.values.pieces import codec_of
-from raftfast.typed.values.shapes import DictLike, Refused, Shape
+from raftfast.typed.values.shapes import DictLike, Refused
 from raftfast.typed.values.singles import is_plain_value
 from raftfast.typed.values.walk_kinds import Kind, Path
+from raftfast.version import since
 
 from . import dispatch
+from .copies import copy_of_constant, detailed_copy, loses_nothing, plain_copy, written
+from .inspection import Inspection, has_enum, with_keys
+from .nesting import Recursion, is_tree, recursion_of
 from .plan import Plan
+
+
+class _Move(NamedTuple):
+    """An original that has replaced its copy in a field, and what `_text` returned for each of them then."""
+
+    original: Any
+    copy: Any
+    texts: tuple[bytes, bytes]
 
 
 class Assignments:
@@ -38,54 +51,86 @@ class Assignments:
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
-        self.can_assign = partial(walk.Walk().can_assign, plan.constants.by_id)
+        self._is_usual = partial(walk.Walk(stops_early=True).can_assign, plan.constants.by_id)
+        self._unwalked = {each for each in plan.outlines.values() if recursion_of(each) is Recursion.HIDDEN}
+        self.can_assign: Callable[..., bool] = self._can_assign if self._unwalked else self._is_usual
         """Is quick, and tells of most values that they need no call of `assigned`."""
         self.originals: dict[str, Any] = {}
         """For each field to which this command has assigned another field, the value of that one."""
-        self._moves: dict[str, tuple[Any, Any, bytes]] = {}
-        """For each field in which an original has replaced its copy: both, and the text that they had then."""
+        self._texts: dict[str, tuple[bytes, bytes]] = {}
+        """For those of them that have details: what `_text` returned for the original and its copy at first."""
+        self._moves: dict[str, _Move] = {}
         self._is_end_due = False
+        self._keeps_details = False
+        """Whether the level of the running command is at least `since.ASSIGNED_DETAILS`."""
+
+    def _can_assign(self, outline: walk.Outline, value: Any, fields: dict[str, Any]) -> bool:
+        return outline not in self._unwalked and self._is_usual(outline, value, fields)
 
     def assigned(self, name: str, value: Any, fields: dict[str, Any], executor: dispatch.Executor) -> Any:
         """Returns the new value of a field in the command that `executor` applies. Raises Refused."""
-        form = self._plan.fields[name]
+        form, outline = self._plan.fields[name], self._plan.outlines[name]
+        self._keeps_details = executor.forms.level >= since.ASSIGNED_DETAILS
         is_field = any(each is value for each in fields.values())
-        if is_field or isinstance(value, DictLike):
-            new = form.codec.copy(dict(value) if type(value) is defaultdict else value, MAX_STORED_DEPTH)
-        elif self.can_assign(self._plan.outlines[name], value, fields):  # the result must not depend on `originals`
+        is_large = isinstance(value, DictLike)
+        given = dict(value.items()) if type(value) is defaultdict or (is_large and self._keeps_details) else value
+        is_plain = not self._keeps_details or ((is_field or is_large) and loses_nothing(form.shape, given))
+        if is_field or is_large:
+            new = form.codec.copy(given, MAX_STORED_DEPTH) if is_plain else detailed_copy(self._plan, form.shape, given)
+        elif self._keeps_details and not is_tree(form.shape, given):
+            new = self._inspected(form, given, fields[name])
+        elif self._is_usual(outline, value, fields):  # the result must not depend on `originals`
             new = value
         else:
-            new = self._checked(form, dict(value) if type(value) is defaultdict else value)
+            new = self._checked(form, given, fields[name])
         self._end_move(name, fields)
-        if is_field and not (isinstance(value, DictLike) or name in self._plan.large):
+        if is_field and not (is_large or name in self._plan.large):
             if not self._is_end_due:
                 self._is_end_due = True
                 executor.after = partial(self._end_command, executor.after)
             self.originals[name] = value
+            if not is_plain:
+                self._texts[name] = self._text(name, value), self._text(name, new)
         return new
 
-    def _checked(self, form: Form, value: Any) -> Any:
-        form.codec.encode(value, MAX_STORED_DEPTH)
+    def _checked(self, form: Form, value: Any, old: Any) -> Any:
+        """Does in compiled code what `_inspected` does, if the value has a text."""
+        try:
+            form.codec.encode(value, MAX_STORED_DEPTH)
+        except Refused:
+            if not self._keeps_details:
+                raise
+            return self._inspected(form, value, old)
         found = walk.Walk()
         outline = outline_of(form.shape)
         is_mutable = found.visit(outline, (), value)
-        if not (is_mutable or found.attributes) or any(isinstance(each, defaultdict) for _, _, each in found.odd):
-            return form.codec.copy(value, MAX_STORED_DEPTH)
+        has_defaultdict = any(isinstance(each, defaultdict) for _, _, each in found.odd)
+        if has_defaultdict or not (is_mutable or found.attributes):
+            if not self._keeps_details or loses_nothing(form.shape, value):
+                return form.codec.copy(value, MAX_STORED_DEPTH)
+            return detailed_copy(self._plan, form.shape, value)
         constants = self._plan.constants
         if not constants.by_id.keys().isdisjoint(found.first):
-            value = constants.replace_in(outline, value)
+            copy = partial(copy_of_constant, self._plan) if self._keeps_details else plain_copy
+            value = constants.replace_in(outline, value, copy)
         return _with_members(outline, value, found)
+
+    def _inspected(self, form: Form, value: Any, old: Any) -> Any:
+        inspection = Inspection(self._plan, partial(copy_of_constant, self._plan), form.shape, value, old)
+        return detailed_copy(self._plan, form.shape, value) if inspection.defaultdicts else inspection.finish()
 
     def _end_move(self, name: str, fields: dict[str, Any]) -> None:
         """After `self.old = self.now; self.now = []`, `old` has the original, whose parts an index may share."""
         self.originals.pop(name, None)
+        self._texts.pop(name, None)
         other = next((other for other, original in self.originals.items() if original is fields[name]), None)
         if other is not None:
             original, copy = self.originals.pop(other), fields[other]
-            text = self._text(other, copy)
-            if text and text == self._text(other, original):  # otherwise the command has changed one of the two
+            texts = self._text(other, original), self._text(other, copy)
+            unchanged = self._texts.pop(other, texts[::-1])
+            if all(texts) and texts == unchanged:  # otherwise the command has changed one of the two
                 fields[other] = original
-                self._moves[other] = original, copy, text
+                self._moves[other] = _Move(original, copy, texts)
 
     def _end_command(self, then: Callable[[Any], None] | None, state: Any) -> None:
         try:
@@ -93,6 +138,7 @@ class Assignments:
         finally:
             self._is_end_due = False
             self.originals.clear()
+            self._texts.clear()
             self._moves.clear()
             if then is not None:  # last, because it counts the references to the values of a `LargeDict`
                 then(state)
@@ -100,9 +146,9 @@ class Assignments:
     def _undo_moves(self, fields: dict[str, Any]) -> None:
         """Gives a field its copy back if the command has changed that through a variable, after the move."""
         conflicts = []
-        for name, (original, copy, text) in self._moves.items():
-            if fields.get(name) is original and self._text(name, copy) != text:
-                if self._text(name, original) == text:
+        for name, (original, copy, texts) in self._moves.items():
+            if fields.get(name) is original and self._text(name, copy) != texts[1]:
+                if self._text(name, original) == texts[0]:
                     fields[name] = copy
                 else:
                     conflicts.append(name)
@@ -113,9 +159,12 @@ class Assignments:
             )
 
     def _text(self, name: str, value: Any) -> bytes:
-        """Returns nothing for a value of a wrong type."""
+        """Returns bytes that change with the value, or nothing if it can't be written."""
+        form = self._plan.fields[name]
         try:
-            return self._plan.fields[name].encode(value)
+            if self._keeps_details and not loses_nothing(form.shape, value):
+                return b"".join(written(self._plan, form.shape, value))
+            return form.encode(value)
         except Refused:
             return b""
 
@@ -125,16 +174,12 @@ def _with_members(outline: walk.Outline, value: Any, found: walk.Walk) -> Any:
 
     Mutable parts change in place. An immutable one is replaced: it may be in another place too on this member alone.
     """
-    paths = [path for path, each, _ in found.odd if _is_enum(each.shape)]
+    paths = [path for path, each, _ in found.odd if has_enum(each.shape)]
     for path, each, _ in found.keyed:
         key = _key_of(each).shape
-        if any(map(_is_enum, (key, *shapes_inside(key)))):
+        if any(map(has_enum, (key, *shapes_inside(key)))):
             paths.append(path)
     return _converted(outline, value, paths) if paths else value
-
-
-def _is_enum(shape: Shape) -> bool:
-    return any(issubclass(kind, Enum) for kind in shape.kinds)
 
 
 def _key_of(outline: walk.Outline) -> Any:
@@ -172,12 +217,4 @@ def _with_converted_keys(outline: walk.Outline, container: Any) -> Any:
         found = walk.Walk()
         found.visit(_key_of(outline), (), key)
         keys.append(_with_members(_key_of(outline), key, found))
-    if isinstance(container, frozenset):
-        return frozenset.__new__(type(container), keys)
-    items = list(container.values()) if outline.kind == Kind.DICT else []
-    container.clear()
-    if outline.kind == Kind.SET:
-        container.update(keys)
-    for key, item in zip(keys, items, strict=False):  # `update` of a `Counter` would count the pairs
-        container[key] = item
-    return container
+    return with_keys(container, keys)

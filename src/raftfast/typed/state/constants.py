@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import sys
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from itertools import starmap
 from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
@@ -13,9 +13,8 @@ from typing import Any
 
 from raftfast.typed.values import walk
 from raftfast.typed.values.classes import Classes
-from raftfast.typed.values.hints import MAX_STORED_DEPTH
 from raftfast.typed.values.outlines import alternative_for, part_of
-from raftfast.typed.values.pieces import codec_of
+from raftfast.typed.values.shapes import Shape
 from raftfast.typed.values.walk_kinds import SCALARS, Kind
 
 _LIBRARIES = ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
@@ -74,14 +73,14 @@ class Constants:
         is_record = any(mark in vars(each) for each in kind.__mro__ for mark in _RECORD_MARKS)
         return gc.get_referents(value) if is_record or issubclass(kind, _HOLDERS) else None
 
-    def replace_in(self, outline: walk.Outline, value: Any) -> Any:
-        """Puts a copy in place of each mutable constant in a valid value, and returns the value or its copy.
+    def replace_in(self, outline: walk.Outline, value: Any, copy: Callable[[Shape, Any], Any]) -> Any:
+        """Puts a `copy` in place of each mutable constant in a valid value, and returns the value or its copy.
 
         The rest stays the same object. A member that has restored it has no constant there, and must do the same.
         """
         outline = alternative_for(outline, value)
         if id(value) in self.by_id:
-            return codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
+            return copy(outline.shape, value)
         if outline.kind <= Kind.CLOSED or outline.kind == Kind.SET:
             return value
         is_record = outline.kind == Kind.RECORD
@@ -89,7 +88,7 @@ class Constants:
         new = {}
         for step, part in list(parts.items() if isinstance(parts, Mapping) else enumerate(parts)):
             inner = part_of(outline, value, step)
-            if inner is not None and (replaced := self.replace_in(inner, part)) is not part:
+            if inner is not None and (replaced := self.replace_in(inner, part, copy)) is not part:
                 new[step] = replaced
         if new and is_record:
             return outline.shape.adapter.fill(value, parts | new)

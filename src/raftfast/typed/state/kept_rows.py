@@ -28,6 +28,7 @@ from raftfast.typed.values.shapes import DictLike
 from raftfast.typed.values.singles import names_of_class
 from raftfast.typed.values.walk_kinds import Kind, Path
 
+from .copies import plain_copy
 from .plan import Plan
 
 _RowPages: TypeAlias = RowPages[Any, Any]
@@ -115,7 +116,7 @@ class KeptRows:
         is_valid = pages.can_write(pages.live[key])
         if not self._plan.constants.by_id.keys().isdisjoint(found.first):  # a later command must not change a constant
             if is_valid:
-                pages.live[key] = self._plan.constants.replace_in(self._outlines[name], pages.live[key])
+                pages.live[key] = self._plan.constants.replace_in(self._outlines[name], pages.live[key], plain_copy)
             else:
                 pages.live[key] = deep_copy(pages.live[key], pages.row_format.opened)
             found = walk.Walk()

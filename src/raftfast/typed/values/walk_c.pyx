@@ -68,7 +68,8 @@ cdef inline tuple untracked(tuple finding):
 cdef class Walk:
     cdef readonly dict first, deriving
     cdef readonly list shared, odd, keyed, attributes
-    cdef readonly bint has_objects
+    cdef readonly bint has_objects, has_stopped
+    cdef bint stops_early
     cdef dict ranges
     cdef list copies
     cdef set in_keys
@@ -81,7 +82,8 @@ cdef class Walk:
     """The further steps. For NULL, `numbers` has an index, or the complement of a position."""
     cdef Py_ssize_t numbers[MAX_STEPS]
 
-    def __cinit__(self, dict ranges=None):
+    def __cinit__(self, dict ranges=None, *, bint stops_early=False):
+        self.stops_early = stops_early
         self.ranges = ranges or None
         self.reset()
 
@@ -98,7 +100,7 @@ cdef class Walk:
         self.is_busy = True
         self.start = path
         self.depth = self.in_key = self.in_deriving = 0
-        self.is_unchecked = False
+        self.is_unchecked = self.has_stopped = False
         return 0
 
     cdef inline bint has_findings(self):
@@ -238,6 +240,9 @@ cdef class Walk:
         cdef Py_ssize_t at, depth = len(self.start) + self.depth
         cdef bint found = outline.is_mutable
         self.is_unchecked |= kind == CLOSED or depth > SAFE_DEPTH
+        if self.stops_early and (self.has_stopped or depth > SAFE_DEPTH or self.shared):
+            self.has_stopped = True
+            return True
         if depth > MAX_DEPTH:
             return self.note_odd(outline, value)
         self.seen += 1

@@ -56,7 +56,9 @@ class Outline:
 class Walk:
     """Looks once at each part of some values. They must not change meanwhile, and may have any type."""
 
-    def __init__(self, ranges: Ranges | None = None) -> None:
+    def __init__(self, ranges: Ranges | None = None, *, stops_early: bool = False) -> None:
+        """If it `stops_early`, it opens nothing more after a shared value, or one that is deeper than `SAFE_DEPTH`."""
+        self._stops_early = stops_early
         self._ranges = ranges or {}
         self._path: list[Any] = []
         self._in_key = 0
@@ -85,6 +87,7 @@ class Walk:
         """
         self._in_keys: set[int] = set()
         """Does what `first` does for the values inside keys, to which no path leads."""
+        self.has_stopped = False
         self._is_unchecked = False
         """Whether only writing can tell that all values are valid."""
 
@@ -182,6 +185,9 @@ class Walk:
     def _look_into(self, outline: Outline, value: Any) -> bool:
         kind = outline.kind
         self._is_unchecked |= kind == Kind.CLOSED or len(self._path) > SAFE_DEPTH
+        if self._stops_early and (self.has_stopped or len(self._path) > SAFE_DEPTH or self.shared):
+            self.has_stopped = True
+            return True
         if len(self._path) > MAX_DEPTH:
             return self._note_odd(outline, value)
         if type(value) is not outline.cls and type(value) not in outline.accepted:
