@@ -3,6 +3,7 @@
 | argument of `simulate.py` | scenario | its parts |
 |---|---|---|
 | `locks` | `callers` | `service`, `guarded_data`, `leased_writes`, `late_writes`, `job_callers`, `queue_model` |
+| `expiry` | `expiry` | `service` |
 | `changes` | `administrators` | `change_history` |
 | `clients` | `client_runs` | `client_checks`, `client_readiness`, `restores` |
 | `overload` | `overload` | `service` |

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, cast
 from raftfast.core.member import Member
 from raftfast.errors import NodeClosed
 from raftfast.node.session import Session
+from raftfast.runtime.clocks import ClockWatch
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.facts import NodeFacts
+from raftfast.runtime.module_messages import Modules
 from raftfast.runtime.procedures import Procedure, send_calls
 from raftfast.typed.containers.base import TableAccess
 from raftfast.typed.containers.fences import checked, conditions_of, fences_for
@@ -59,7 +61,12 @@ class Service(NodeFacts):
         self.clock = self.lease_clock = self.loop.time
         self.member = self._member = cast(Member, node.member)
         self._next_number = next_number
-        tables.belong(self._propose)
+        if not node.is_client:
+            self.links = node.driver.links
+            clocks = ClockWatch(cast(Engine, self), Modules(cast(Engine, self)))
+            clocks.wall_clock = node.wall_clock
+            self.quorum_time = clocks.quorum_time
+        tables.belong(self._propose, self._propose_many)
         tables.begin(cast(Engine, self))
         self.access = TableAccess(tables, self._running, self._barrier)
         self._end_excuses = True
@@ -115,6 +122,9 @@ class Service(NodeFacts):
         fences = fences_for(TABLES + command, self)
         return checked(self._submit(command + conditions_of(fences)), fences) if fences else self._submit(command)
 
+    async def _propose_many(self, commands: list[bytes]) -> list[bytes | None]:
+        return await asyncio.gather(*map(self._propose, commands))
+
     def _submit(self, command: bytes) -> asyncio.Future[bytes | None]:
         if command.startswith(b"undo_fetch") and self.loop.is_alive and not self.is_alive and self._has_warned_of_reset:
             self._refused_undos.add(command)  # the node may join again later, and then counts as alive
@@ -135,3 +145,4 @@ class Service(NodeFacts):
         future = self.loop.create_future()
         self._running().member.barriers.intake.submit(b"", future)
         await future
+        await self.access.tables.downtime.until_swept()

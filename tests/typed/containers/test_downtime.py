@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -18,6 +18,7 @@ from raftfast import Config, Dropped, Node, NotLinearizable, StorageError, Timed
 from raftfast.cli import run as run_command
 from raftfast.cli.node_process import unused_ports
 from raftfast.runtime.clocks import ClockWatch
+from raftfast.runtime.storage import Storage
 from raftfast.typed.containers.tables.ages import Ages
 from raftfast.typed.containers.tables.downtime import Downtime
 from raftfast.typed.containers.tables.tables import Tables
@@ -142,6 +143,57 @@ async def test_clock_that_leaps_while_the_node_runs_ends_nothing(tmp_path: Path,
         assert "key" in node.dict("d", int)
 
 
+async def test_old_date_at_boot_ends_nothing_and_is_logged_once(tmp_path: Path, ahead, caplog) -> None:
+    async with crashing(Node(tmp_path)) as (node,):
+        await node.dict("d", int).set("before", 1, ttl=HOUR)
+        await node.queue("q", int).put(1, delay=HOUR)
+    ahead[ALL] = -48 * HOUR
+    async with crashing(Node(tmp_path)) as (node,):
+        await node.dict("d", int).set("during", 1, ttl=HOUR)
+    assert caplog.text.count("the clocks of most voters have gone back by 1728") == 1
+    caplog.clear()
+    ahead[ALL] = 0
+    async with Node(tmp_path) as node:
+        assert node.dict("d", int).keys() == ["before", "during"]
+        assert node._machine.access().tables.count_due(node.queue("q", int)._names) == 0
+
+
+async def test_node_with_a_full_disk_starts_and_keys_expire_once_there_is_space(tmp_path: Path, ahead, caplog) -> None:
+    async with Node(tmp_path) as node:
+        await node.dict("d", int).set("short", 1, ttl=60)
+    ahead[ALL] = HOUR
+    node = Node(tmp_path, ready_timeout=20)
+    values = node.dict("d", int)
+    try:
+        with patch.object(Storage, "free_bytes", return_value=node.config.disk_reserve_bytes // 8):
+            await node.start()
+            await node.barrier()
+            assert await values.get("short") == 1
+        await node.wait_for(lambda: "short" not in values)
+    finally:
+        await node.close()
+    caplog.clear()
+
+
+async def test_disk_that_fills_after_the_first_mark_blocks_no_start(tmp_path: Path, ahead, caplog) -> None:
+    async with Node(tmp_path) as node:
+        await node.dict("d", int).set("short", 1, ttl=60)
+    ahead[ALL] = HOUR
+    node = Node(tmp_path, ready_timeout=20)
+    end_overdue = Downtime._end_overdue
+
+    async def fill_first(self: Downtime, facts: Any, term: int) -> None:
+        stack.enter_context(patch.object(Storage, "free_bytes", return_value=node.config.disk_reserve_bytes // 8))
+        facts.driver.disk.start_check()
+        await until(lambda: facts.member.proposals.calls.refusal, "the refusal", lambda: [node])
+        await end_overdue(self, facts, term)
+
+    with ExitStack() as stack, patch.object(Downtime, "_end_overdue", fill_first):
+        async with node:
+            assert await node.dict("d", int).get("short") == 1
+    caplog.clear()
+
+
 async def test_restored_backup_has_no_expired_key(tmp_path: Path, ahead) -> None:
     async with Node(tmp_path / "old") as node:
         await node.dict("d", int).set("long", 1, ttl=2 * HOUR)
@@ -180,7 +232,7 @@ async def outliving_client(folder: Path, ahead: dict[int, float]) -> AsyncIterat
     """
     quorum_time = ClockWatch.quorum_time
 
-    async def slow_quorum_time(self: ClockWatch, is_fresh: bool) -> tuple[float, float]:
+    async def slow_quorum_time(self: ClockWatch, is_fresh: bool) -> tuple[float, float, float]:
         await asyncio.sleep(1.0 if is_fresh else 0.0)
         return await quorum_time(self, is_fresh)
 

@@ -91,6 +91,8 @@ class End:
     def send(self, message: Message) -> None:
         self.site.send(self, [message])
 
+    send_module = send
+
     def send_many(self, messages: list[Message]) -> None:
         """Sends several messages in one write."""
         self.site.send(self, messages)
