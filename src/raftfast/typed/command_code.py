@@ -2,26 +2,78 @@
 
 from __future__ import annotations
 
+import hmac
 import inspect
 import json
 import os
-from typing import NamedTuple
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 from raftfast.runtime.divergence.interfaces import Change, Code
 from raftfast.statemachine import StateMachine
 
 from .router import OWN, Router
-from .state.source import Source, Sources
+from .state.source import BODY, Files, Reach, Search, digest_of
 from .state.state import Command, State
 
-_Methods = dict[str, dict[str, int]]
-"""The `Source.parts` of a command's methods, by the version that has replaced each. The present one has ""."""
+_T = TypeVar("_T")
+
+_Keys = Callable[[], Sequence[bytes]]
+
+_SOURCE, _CONSTANTS, _KEY = "its source", "its constants", "its key"
+"""The entries in the record of a method. Each has a blank, so that raftfast 0.18 takes none for a function's name."""
+
+
+class _Method(NamedTuple):
+    """What one body of a command reaches."""
+
+    source: dict[str, list[int]]
+    """Digests of source alone, which are equal in all processes of one release."""
+    constants: dict[str, list[str]]
+    """The values of its constants in this process. They may be secrets, so no digest of them may leave the member."""
+    first_form: dict[str, set[int]]
+    """`Digests.first_form`."""
+
+    def record(self, key: bytes) -> dict[str, Any]:
+        found: dict[str, Any] = {_SOURCE: self.source}
+        if self.constants:
+            found |= {_KEY: _keyed(key, ""), _CONSTANTS: self._keyed_constants(key)}
+        # After a rollback, raftfast 0.18 notices a changed command by this entry.
+        if BODY in self.first_form:
+            found[BODY] = min(self.first_form[BODY])
+        return found
+
+    def _keyed_constants(self, key: bytes) -> dict[str, list[str]]:
+        return {name: sorted(_keyed(key, f"{name} {each}") for each in texts) for name, texts in self.constants.items()}
+
+    def changes_since(self, record: dict[str, Any], keys: Sequence[bytes]) -> list[str]:
+        """Returns the names of the changed parts. Constants can't be compared if the record's key is gone."""
+        if _SOURCE not in record:  # raftfast 0.18 has written it
+            now = self.first_form | {name: set(map(digest_of, texts)) for name, texts in self.constants.items()}
+            return [name for name in record.keys() & now.keys() if record[name] not in now[name]]
+        changes = _differing(record[_SOURCE], self.source)
+        for key in (*keys, b""):
+            if record.get(_KEY) == _keyed(key, ""):
+                changes += _differing(record[_CONSTANTS], self._keyed_constants(key))
+        return changes
+
+
+def _keyed(key: bytes, text: str) -> str:
+    return hmac.digest(key, b"raftfast constant " + text.encode(errors="backslashreplace"), "sha256")[:8].hex()
+
+
+def _differing(old: Mapping[str, list[Any]], new: Mapping[str, list[Any]]) -> list[str]:
+    """A part that only one side has is no change: whatever names it has changed, or only one process has loaded it."""
+    pairs = ((name, Counter(old[name]), Counter(new[name])) for name in old if new.get(name, old[name]) != old[name])
+    return [name for name, before, now in pairs if before - now and now - before]
 
 
 class _Commands(NamedTuple):
     """The methods of all commands of a class, and the error for each nondeterministic one, by their names."""
 
-    methods: dict[str, _Methods]
+    methods: dict[str, dict[str, _Method]]
+    """The inner key is the version that has replaced a method. The present one has ""."""
     refusals: dict[str, str]
 
 
@@ -32,22 +84,30 @@ _READ: dict[type[State], _Commands] = {}
 def _commands_of(state: State) -> _Commands:
     kind = type(state)
     if kind not in _READ:
-        plan = state._inner.plan
-        sources = Sources(kind, plan.hints, Command)
-        found = _Commands({}, {})
-        for name in plan.methods:
-            command = inspect.getattr_static(kind, name)
-            source = Source(sources, command.function)
-            found.methods[name] = {str(at): Source(sources, each).parts for at, each in command.earlier.items()}
-            found.methods[name][""] = source.parts
-            if source.local_use and not command.is_vouched_for:
-                found.refusals[name] = (
-                    f"{plan.name}.{name} uses {source.local_use}, which differs between members and in a replay: pass "
-                    "the value as an argument, or sort the set. If it can reach neither the state nor the result, use "
-                    "@command(deterministic=True)"
-                )
-        _READ[kind] = found
+        _READ[kind] = _read(state)
     return _READ[kind]
+
+
+def _read(state: State) -> _Commands:
+    plan = state._inner.plan
+    commands = {name: inspect.getattr_static(type(state), name) for name in plan.methods}
+    methods = [method for each in commands.values() for method in each.sources.values()]
+    files = Files(type(state), methods)
+    reach = Reach(files, [each.function for each in methods], commands, plan.hints)
+    search = Search(files, plan.hints, Command)
+    found = _Commands({name: {} for name in commands}, {})
+    for name, command in commands.items():
+        for version, (function, _) in command.sources.items():
+            digests, (local_use, constants) = reach.digests_of(function), search.findings_in(function)
+            found.methods[name][version] = _Method(digests.source, constants, digests.first_form)
+            if local_use and not (version or command.is_vouched_for):
+                found.refusals[name] = (
+                    f"{plan.name}.{name} uses {local_use}, which differs between members and in a replay: pass the "
+                    "value as an argument, keep the counter in a field, or sort the set. If it can reach neither the "
+                    "state nor the result, use @command(deterministic=True)"
+                )
+    reach.close()
+    return found
 
 
 def refuse_nondeterministic(state: State) -> list[str]:
@@ -67,23 +127,33 @@ def check_deterministic(state: State) -> None:
         raise TypeError("\n".join(refusals.values()))
 
 
-def _parts_at(methods: _Methods, version: int) -> dict[str, int]:
+def _at_version(methods: Mapping[str, _T], version: int) -> _T:
     later = [int(each) for each in methods if each and int(each) > version]
     return methods[str(min(later)) if later else ""]
 
 
 class CommandCode(Code):
-    """The commands of a node with typed state."""
+    """The commands of a node with typed state. `keys` gives those of its present secrets, the newest first."""
 
     way_out = "RAFTFAST_REPLAY"
 
-    def __init__(self, router: Router, state: State) -> None:
+    def __init__(self, router: Router, state: State, keys: _Keys = tuple) -> None:
         self._router = router
+        self._keys = keys
         self._inner = state._inner
         self._methods = _commands_of(state).methods
         self.refusals = refuse_nondeterministic(state)
-        if any(parts for methods in self._methods.values() for parts in methods.values()):
-            self.text = json.dumps([self._inner.plan.version, self._methods], sort_keys=True)
+        self._text: tuple[bytes | None, str] = None, ""
+
+    @property
+    def text(self) -> str:  # type: ignore[override]
+        key = next(iter(self._keys()), b"")
+        if key != self._text[0]:
+            methods = self._methods
+            is_known = any(each.source for bodies in methods.values() for each in bodies.values())
+            records = {name: {at: each.record(key) for at, each in methods[name].items()} for name in methods}
+            self._text = key, json.dumps([self._inner.plan.version, records], sort_keys=True) if is_known else ""
+        return self._text[1]
 
     def changes_since(self, text: str) -> list[Change]:
         """Compares the methods for each version from that of the present state on, because the log may have all."""
@@ -97,9 +167,9 @@ class CommandCode(Code):
             )
             versions = {first, *(int(each) for each in (*old[name], *self._methods[name]) if each)}
             for version in sorted(each for each in versions if first <= each <= max(first, old_version)):
-                before, now = _parts_at(old[name], version), _parts_at(self._methods[name], version)
-                if parts := [part for part in before.keys() & now.keys() if before[part] != now[part]]:
-                    changes.append(Change(name, OWN + f"{name} ".encode(), min(parts)))
+                now = _at_version(self._methods[name], version)
+                if parts := now.changes_since(_at_version(old[name], version), self._keys()):
+                    changes.append(Change(name, OWN + f"{name} ".encode(), BODY if BODY in parts else min(parts)))
                     break
         return changes
 
@@ -117,6 +187,8 @@ class CommandCode(Code):
         return sorted(each for each, names in lacked.items() if not names) if lacked.get(node_id) else []
 
 
-def code_of(machine: StateMachine | None) -> Code:
+def code_of(machine: StateMachine | None, keys: _Keys) -> Code:
     """Reads the commands of a node's machine, and refuses the calls of nondeterministic ones from now on."""
-    return CommandCode(machine, machine.own) if isinstance(machine, Router) and machine.own is not None else Code()
+    if isinstance(machine, Router) and machine.own is not None:
+        return CommandCode(machine, machine.own, keys)
+    return Code()

@@ -14,6 +14,7 @@ from functools import lru_cache
 from types import FrameType, FunctionType
 from typing import Any, NamedTuple
 
+from .local_values import may_be_local
 from .shapes import ABSENT
 
 CONSTANT_FACTORIES = (list, dict, set, frozenset, tuple, deque, str, bytes, int, float, bool)
@@ -21,18 +22,8 @@ CONSTANT_FACTORIES = (list, dict, set, frozenset, tuple, deque, str, bytes, int,
 _CLOCK_STEP = 1e-5
 """Seconds between the two calls of a factory. Without a pause, `datetime.now` may give the same value twice."""
 
-_CLOCKS = "time time_ns monotonic monotonic_ns perf_counter perf_counter_ns clock_gettime clock_gettime_ns"
-_SOURCES = {
-    "time": {*_CLOCKS.split(), "localtime", "gmtime", "strftime", "ctime", "asctime"},
-    "posix": {"getpid", "getppid", "urandom", "uname"},
-    "_socket": {"gethostname"},
-    "date": {"now", "utcnow", "today"},
-    "Random": {"random", "getrandbits"},
-}
-"""The built-in functions whose result depends on the time, on chance or on the process, by their module or class."""
-
 _BYSTANDERS = ("logging", "_strptime", "importlib")
-"""The modules that call those functions for their own purposes."""
+"""The modules that ask the clock or chance for their own purposes."""
 
 
 class Sample(NamedTuple):
@@ -65,7 +56,7 @@ def _sample(factory: Callable[[], Any]) -> Sample:
 
 
 def _watched(factory: Callable[[], Any]) -> tuple[Any, bool]:
-    """Returns a result of a factory, and whether it has called one of `_SOURCES`."""
+    """Returns a result of a factory, and whether it has asked the clock, chance or the process."""
     if sys.getprofile() is None:
         return _profiled(factory)
     with ThreadPoolExecutor(1) as thread:  # a profiler can't always be put back, but each thread has its own
@@ -78,10 +69,7 @@ def _profiled(factory: Callable[[], Any]) -> tuple[Any, bool]:
     def on_event(frame: FrameType, event: str, function: Any) -> None:
         nonlocal is_local
         if event == "c_call" and not str(frame.f_globals.get("__name__")).startswith(_BYSTANDERS):
-            owner = getattr(function, "__self__", None)
-            classes = (owner if isinstance(owner, type) else type(owner)).__mro__
-            owners = (function.__module__, *(each.__name__ for each in classes))
-            is_local |= any(function.__name__ in _SOURCES.get(each, ()) for each in owners)
+            is_local |= may_be_local(function)
 
     def call() -> Any:
         collects = gc.isenabled()

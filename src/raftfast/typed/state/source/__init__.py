@@ -1,9 +1,12 @@
-"""Reads the source of a command, and of the user's functions and records that it names.
+"""Reads the source of a command, and of the user's code that it names.
 
-That gives a digest of each part, and finds the usual causes of nondeterminism. It misses what it can't reach by name,
-such as the code of a library. Without source files it finds nothing.
+`reach` gives a digest of each part, and `search` finds the usual causes of nondeterminism. Both miss what they can't
+reach by name, such as the code of a library.
 """
 
-from .reader import Source, Sources
+from .files import Body, Files
+from .reach import BODY, Reach
+from .search import Search
+from .syntax import digest_of
 
-__all__ = ["Source", "Sources"]
+__all__ = ["BODY", "Body", "Files", "Reach", "Search", "digest_of"]

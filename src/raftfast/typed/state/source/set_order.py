@@ -16,12 +16,11 @@ class SetOrder:
     def __init__(self, hint_of: Callable[[ast.AST], Any]) -> None:
         self._hint_of = hint_of
 
-    def uses_in(self, body: ast.AST) -> Iterator[ast.expr]:
+    def uses_in(self, nodes: list[ast.AST]) -> Iterator[ast.expr]:
         """Yields each expression that takes any item of a set, or stores strings in the order of a set."""
-        nodes = list(ast.walk(body))
         emptied = {ast.dump(each.test) for each in nodes if isinstance(each, ast.While)}
         sorts = any(isinstance(each, ast.Attribute) and each.attr == "sort" for each in nodes)
-        for node in nodes:
+        for node in (each for each in nodes if type(each) in (ast.Call, ast.Assign)):
             match node:
                 case ast.Call(ast.Attribute(items, "pop"), []) if self._is_set(items):
                     if ast.dump(items) not in emptied:  # such a loop takes all of them

@@ -1,76 +1,138 @@
-"""The syntax tree of a function or class, without the parts that change no state."""
+"""Small questions about syntax trees. Nothing here changes a tree."""
 
 from __future__ import annotations
 
 import ast
-from collections.abc import Container
+import zlib
+from collections.abc import Collection, Container, Iterable, Mapping
+from functools import cached_property
+from typing import Any
 
-_REPORTS = frozenset(
-    {"log", "debug", "info", "warning", "error", "exception", "critical", "observe", "inc", "set", "timing", "gauge"}
-)
-"""The methods of a log or a metric."""
-
-_LOGGERS = frozenset({"log", "logger", "_log", "_logger"})
+FunctionNode = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def text_of(node: object) -> str:
+def digest_of(text: str) -> int:
+    return zlib.crc32(text.encode(errors="backslashreplace"))
+
+
+def text_of(node: Any, renamed: Mapping[str, str] = {}, skipped: Container[object] = ()) -> str:
     """Is like `ast.dump`, but gives the same text in each release of Python, and leaves type hints out."""
-    if isinstance(node, list):
-        return " ".join(filter(None, map(text_of, node)))
-    if isinstance(node, ast.Constant):
+    kind = type(node)
+    if kind is ast.Name:
+        return f"Name(id({renamed.get(node.id, node.id)})ctx({type(node.ctx).__name__}()))"
+    if kind is list:
+        return " ".join(filter(None, [text_of(each, renamed, skipped) for each in node]))
+    if kind is ast.Constant:
         return ascii(node.value)
-    if isinstance(node, ast.JoinedStr):  # some releases put empty parts into an f-string
-        return f"f({text_of([each for each in node.values if getattr(each, 'value', None) != ''])})"
-    if isinstance(node, ast.AnnAssign):
-        return "" if node.value is None else text_of(ast.Assign([node.target], node.value))
+    if kind is ast.JoinedStr:  # some releases put empty parts into an f-string
+        return f"f({text_of([each for each in node.values if getattr(each, 'value', None) != ''], renamed)})"
+    if kind is ast.AnnAssign:
+        return "" if node.value is None else text_of(ast.Assign([node.target], node.value), renamed)
     if not isinstance(node, ast.AST):
         return str(node)
-    fields = (f"{name}({text_of(value)})" for name, value in ast.iter_fields(node) if value not in (None, []))
-    return f"{type(node).__name__}({''.join(fields)})"
+    fields = ""
+    for name in node._fields:
+        value = getattr(node, name, None)
+        if skipped and type(value) is list:
+            value = [each for each in value if each not in skipped]
+        if value is not None and value != []:
+            fields += f"{name}({text_of(value, renamed, skipped)})"
+    return f"{kind.__name__}({fields})"
 
 
-def drop_reports(body: ast.AST, variables: Container[str]) -> None:
-    """Removes the statements that only call a log or a metric, and each `if` that has nothing else.
+def walk(roots: Iterable[ast.AST], skipped: Container[object] = ()) -> list[ast.AST]:
+    """Returns the nodes in the order of `ast.walk`, which takes twice as long, without the `skipped` statements."""
+    nodes = [each for each in roots if each not in skipped]
+    for node in nodes:
+        for name in node._fields:
+            value = getattr(node, name, None)
+            if type(value) is list:
+                nodes += [each for each in value if isinstance(each, ast.AST) and each not in skipped]
+            elif name != "ctx" and isinstance(value, ast.AST):
+                nodes.append(value)
+    return nodes
 
-    A method of one of the `variables` may do more, and so may a function that gets the whole state.
-    """
 
-    def is_of_variable(called: ast.expr) -> bool:
-        while isinstance(called, ast.Attribute | ast.Call | ast.Subscript):
-            if isinstance(called, ast.Attribute) and called.attr in _LOGGERS and _is_self(called.value):
-                return False
-            called = called.func if isinstance(called, ast.Call) else called.value
-        return not isinstance(called, ast.Name) or called.id in variables
+def body_of(node: FunctionNode | ast.ClassDef) -> list[ast.stmt]:
+    return node.body[ast.get_docstring(node, clean=False) is not None :]
 
-    def is_report(node: object) -> bool:
+
+def root_of(node: ast.AST) -> str:
+    """Returns `a` for `a.b[c](d)`, and nothing if an expression begins with no name."""
+    while isinstance(node, ast.Attribute | ast.Call | ast.Subscript):
+        node = node.func if isinstance(node, ast.Call) else node.value
+    return node.id if isinstance(node, ast.Name) else ""
+
+
+def path_of(node: ast.AST) -> tuple[str, ...]:
+    """Returns the parts of `a.b.c`, and nothing for other expressions."""
+    if isinstance(node, ast.Attribute):
+        return (*path, node.attr) if (path := path_of(node.value)) else ()
+    return (node.id,) if isinstance(node, ast.Name) else ()
+
+
+def last_name_of(node: ast.AST) -> str:
+    """Returns `b` for `a.b`, `a.b(c)` and `a.b[c]`."""
+    while isinstance(node, ast.Call | ast.Subscript):
+        node = node.func if isinstance(node, ast.Call) else node.value
+    return node.attr if isinstance(node, ast.Attribute) else root_of(node)
+
+
+def variables_in(nodes: Collection[ast.AST]) -> list[str]:
+    """Returns the names that some nodes assign, and the arguments of the functions among them."""
+    stored = [each.id for each in nodes if type(each) is ast.Name and type(each.ctx) is ast.Store]
+    return list(dict.fromkeys([*stored, *(each.arg for each in nodes if type(each) is ast.arg)]))
+
+
+def changed_in(nodes: Iterable[ast.AST]) -> set[str]:
+    """Returns the `a` of each `a.b = c`, `del a[b]` and `a.b(c)` whose result is not used."""
+    changed = set()
+    for node in nodes:
         match node:
-            case ast.Expr(ast.Call(ast.Name("print"))):
-                return True
-            case ast.Expr(ast.Call(ast.Attribute(owner, name), arguments)) if name in _REPORTS:
-                return not (is_of_variable(owner) or any(map(_is_self, arguments)))
-            case ast.If(test, [], []):
-                return not any(isinstance(each, ast.Call) and is_of_variable(each.func) for each in ast.walk(test))
-        return False
-
-    for node in reversed(list(ast.walk(body))):  # inner blocks first
-        for name, value in ast.iter_fields(node):
-            if isinstance(value, list):
-                setattr(node, name, [each for each in value if not is_report(each)])
+            case ast.Attribute(ctx=ast.Store() | ast.Del()) | ast.Subscript(ctx=ast.Store() | ast.Del()):
+                changed.add(root_of(node))
+            case ast.Expr(ast.Call(ast.Attribute(owner))):
+                changed.add(root_of(owner))
+    return changed
 
 
-def _is_self(node: ast.AST) -> bool:
-    return isinstance(node, ast.Name) and node.id == "self"
+class Function:
+    """The tree of a function, with the facts that several readers need."""
 
+    def __init__(self, node: FunctionNode) -> None:
+        self.node = node
+        self.body = body_of(node)
+        self.nodes = walk(self.body)
+        self.statements = [each for each in self.nodes if isinstance(each, ast.stmt)]
+        self.arguments = [*node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs]
+        self.assigned = variables_in(self.nodes)
+        self.globals = {name for each in self.statements if type(each) is ast.Global for name in each.names}
+        self.imports = [each for each in self.statements if isinstance(each, ast.Import | ast.ImportFrom)]
+        self._texts: dict[frozenset[ast.AST], str] = {}
 
-def unread_in(body: ast.AST) -> set[ast.AST]:
-    """Returns the parts of values that only go into variables which nothing reads, such as the start of a timing."""
-    names = [each for each in ast.walk(body) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Load)]
-    assignments = [each for each in ast.walk(body) if isinstance(each, ast.Assign)]
-    unread: set[ast.AST] = set()
-    for node in sorted(assignments, key=lambda each: -each.lineno):
-        own = set(ast.walk(node))
-        read = {each.id for each in names if each not in unread and each not in own}
-        is_plain = not any(each.args or each.keywords for each in own if isinstance(each, ast.Call))
-        if is_plain and all(isinstance(each, ast.Name) and each.id not in read for each in node.targets):
-            unread |= own
-    return unread
+    @cached_property
+    def variables(self) -> set[str]:
+        """All local names, apart from those of imports."""
+        binders = (FunctionNode, ast.ClassDef, ast.ExceptHandler, ast.MatchAs, ast.MatchStar)
+        bound = [each.name for each in self.nodes if isinstance(each, binders) and each.name]
+        arguments = [each.arg for each in (*self.arguments, self.node.args.vararg, self.node.args.kwarg) if each]
+        return {*self.assigned, *bound, *arguments} - self.globals
+
+    @property
+    def defaults(self) -> dict[int, ast.expr]:
+        """By the position of the argument."""
+        defaults = [*self.node.args.defaults, *self.node.args.kw_defaults]
+        return {at: each for at, each in enumerate(defaults, len(self.arguments) - len(defaults)) if each}
+
+    def without(self, skipped: Collection[ast.AST]) -> list[ast.AST]:
+        return walk(self.body, skipped) if skipped else self.nodes
+
+    def text(self, skipped: Collection[ast.AST]) -> str:
+        """Returns the text of the body without some statements. Variables have numbers in place of their names."""
+        key = frozenset(skipped)
+        if key not in self._texts:
+            assigned = variables_in(self.without(key)) if key else self.assigned
+            renamed = {each: f"v{at}" for at, each in enumerate(assigned)}
+            renamed |= {each.arg: f"a{at}" for at, each in enumerate(self.arguments)}
+            self._texts[key] = text_of(ast.Module(self.body, []), renamed, key)
+        return self._texts[key]

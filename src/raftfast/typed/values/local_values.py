@@ -1,17 +1,19 @@
-"""The functions and objects that give each process another value: clocks, chance and the environment."""
+"""The functions and objects that give each process another value: clocks, chance, counters and the environment."""
 
 from __future__ import annotations
 
 import inspect
+import itertools
 import os
 import random
 from datetime import date
 
 _LOCAL = {
-    "time": "time time_ns monotonic monotonic_ns perf_counter perf_counter_ns process_time thread_time",
+    "time": "time time_ns monotonic monotonic_ns perf_counter perf_counter_ns clock_gettime clock_gettime_ns "
+    "process_time process_time_ns thread_time thread_time_ns",
     "uuid": "uuid1 uuid4 uuid6 uuid7",
     "builtins": "hash",
-    "posix": "urandom getpid",
+    "posix": "urandom getpid getppid uname",
     "os": "getenv",
     "_socket": "gethostname",
     "platform": "node",
@@ -56,6 +58,18 @@ def is_local(value: object) -> bool:
     if issubclass(type(owner), type) and issubclass(owner, date):  # type: ignore[arg-type]
         return name in ("now", "utcnow", "today")
     return value is os.environ or type(owner) is random.SystemRandom or name in _LOCAL.get(module, "").split()
+
+
+def is_counter(value: object) -> bool:
+    """Returns whether each use of an object gives its next value. A restart begins it again."""
+    return type(value) in (itertools.count, itertools.cycle)
+
+
+def may_be_local(function: object) -> bool:
+    """Returns whether a call of a built-in function may give each process another result, whatever its arguments."""
+    if isinstance(getattr(function, "__self__", None), random.Random):
+        return _name_of(function)[1] in ("random", "getrandbits")
+    return function is not hash and (is_local(function) or is_local_call(function, 0))
 
 
 def is_local_call(function: object, argument_count: int) -> bool:

@@ -1,0 +1,80 @@
+"""Finds the statements that bind or change each name of a module, a class or an enclosing function."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from .syntax import Function, FunctionNode, changed_in, last_name_of, path_of, root_of, variables_in, walk
+
+LAMBDA = "<lambda>"
+"""Binds the calls that pass a lambda on, as to a registry."""
+
+
+class Binding(NamedTuple):
+    statement: ast.AST
+    conditions: tuple[ast.AST, ...]
+    """The heads of the loops and branches around it."""
+
+
+Bindings = dict[str, list[Binding]]
+
+
+def is_command_decorator(node: ast.expr) -> bool:
+    return last_name_of(node) in ("command", "before")
+
+
+def bound_by(alias: ast.alias) -> str:
+    return alias.asname or alias.name.partition(".")[0]
+
+
+def bindings_of(block: Iterable[ast.AST]) -> Bindings:
+    """Returns the statements for each name, in their order. Those of `from a import *` have the name `*`."""
+    found: Bindings = {}
+    _add_block(found, block, ())
+    return found
+
+
+def _add_block(found: Bindings, block: Iterable[ast.AST], conditions: tuple[ast.AST, ...]) -> None:
+    for node in block:
+        if isinstance(node, FunctionNode | ast.ClassDef) or not (hasattr(node, "body") or isinstance(node, ast.Match)):
+            for name in _names_of(node, found):
+                found.setdefault(name, []).append(Binding(node, conditions))
+            continue
+        blocks = {name: getattr(node, name, []) for name in ("body", "handlers", "cases", "orelse", "finalbody")}
+        inner = {each for statements in blocks.values() for each in statements}
+        heads = [each for each in ast.iter_child_nodes(node) if each not in inner]
+        for head in heads:
+            for name in variables_in(walk([head])):
+                found.setdefault(name, []).append(Binding(head, (*conditions, *heads)))
+        for name, statements in blocks.items():
+            _add_block(found, statements, (*conditions, *heads, ast.Constant(name)))
+
+
+def _names_of(node: ast.AST, found: Bindings) -> set[str]:
+    def first(name: str) -> ast.AST | None:
+        return found[name][0].statement if name in found else None
+
+    def objects(names: set[str]) -> set[str]:
+        """Leaves modules out: `asyncio.run(main())` does not change `asyncio`."""
+        return {each for each in names if not isinstance(first(each), ast.Import | None)}
+
+    match node:
+        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+            decorators = (each for each in node.decorator_list if not is_command_decorator(each))
+            owners = {root_of(each) for each in decorators if root_of(each) != last_name_of(each)}  # `@bus.on("sale")`
+            return {node.name, *objects(owners)}
+        case ast.Import(aliases) | ast.ImportFrom(_, aliases):
+            return set(map(bound_by, aliases))
+    nodes = walk([node])
+    if isinstance(node, ast.Expr):
+        names = objects(changed_in([node]))
+        called = first(".".join(path_of(node.value.func))) if isinstance(node.value, ast.Call) else None
+        if isinstance(called, ast.FunctionDef):  # `load_prices()`
+            function = Function(called)
+            names = function.globals | objects(changed_in(function.nodes) - function.variables)
+        return names | {LAMBDA for each in nodes if isinstance(each, ast.Lambda)}
+    loops = set(walk(each.target for each in nodes if isinstance(each, ast.comprehension)))
+    stored = (each for each in nodes if isinstance(getattr(each, "ctx", None), ast.Store | ast.Del))
+    return {root_of(each) for each in stored if each not in loops} - {""}
