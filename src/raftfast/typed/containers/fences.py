@@ -20,8 +20,19 @@ from weakref import ref
 from raftfast.errors import LeaseLost
 from raftfast.runtime.facts import NodeFacts
 
-from .tables.conditions import LOST, USER_WRITES, Row, condition_of, unfenced
+from .tables.conditions import LOST, Row, condition_of, unfenced
 from .tables.job_moves import JobMoves
+
+USER_WRITES = (
+    b"state ",
+    *(b'tables write ["%b:' % kind for kind in (b"dict", b"set")),
+    b'tables write_all [[["dict:',
+    b'tables write_counted [{"dict:',
+    *(b"tables %b " % verb for verb in (b"add", b"increase", b"push", b"update")),
+    *(b"tables write_%b " % verb for verb in (b"unchanged", b"with_jobs")),
+    *(b"tables %b_job " % verb for verb in (b"put", b"cancel", b"retry", b"delete")),
+)
+"""How the commands begin that are fenced. Renewals, fetches and releases may run in the context of any holder."""
 
 FENCES: ContextVar[tuple[Fence, ...]] = ContextVar("raftfast.fences", default=())
 """The blocks in which the running code is, or in which its task has begun."""
@@ -36,6 +47,7 @@ _MAX_STRAYS = 16
 
 
 class _Lease(Protocol):
+    _fence: Fence | None
     _until: float
 
 
@@ -73,12 +85,17 @@ class Fence:
         if may_stray:
             self._origin = get_ident()  # a token would keep the context alive
             anchor = _Anchor(self)
-            _ANCHORS.set((*[each for each in _ANCHORS.get() if each.fence._anchor and each.fence.is_up()], anchor))
+            _ANCHORS.set((*[each for each in _ANCHORS.get() if each.fence.is_open()], anchor))
             self._anchor = ref(anchor, partial(STRAYS.__setitem__, self))
 
     def is_up(self) -> bool:
         """Returns whether the fence still applies to writes."""
         return self.facts is not None and (self._lost_at is not None or self._lease() is not None)
+
+    def is_open(self) -> bool:
+        """Returns whether the block has begun and not ended. A signal may have interrupted either step."""
+        lease = self._lease()
+        return self._origin is not None and lease is not None and lease._fence is self
 
     def _replaces(self, other: Fence) -> bool:
         """Returns whether `other` is an ended block of the same lock. Jobs have a token, and are never replaced."""
@@ -177,7 +194,7 @@ def _strays(facts: NodeFacts) -> list[Fence]:
     """Returns the strays of a node whose leases end first."""
     strays = []
     for each in STRAYS.copy():
-        if not each.is_up():
+        if not each.is_open():
             STRAYS.pop(each, None)
         elif each.facts is facts:
             strays.append(each)
