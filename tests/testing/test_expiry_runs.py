@@ -15,7 +15,7 @@ from raftfast.typed.containers.tables.origins import Origin
 from scenarios.expiry import DAY, HOUR, Expiry
 from scenarios.service import Service
 
-pytestmark = pytest.mark.medium
+pytestmark = [pytest.mark.medium, pytest.mark.raft_seeds(1)]
 
 NO_READ = "of a sound quorum answers no awaited read"
 EARLY = "(a key ends|a job starts) .* s early"

@@ -18,6 +18,7 @@ from random import Random
 from raftfast.config import Config
 from raftfast.errors import RaftError
 from raftfast.runtime import clocks
+from raftfast.runtime.snapshots.compaction import Reason
 from raftfast.testing.checks.invariants import BrokenInvariant
 from raftfast.testing.faults.disk_sizes import leave
 from raftfast.testing.world.process import SimulatedNode
@@ -280,6 +281,8 @@ class Expiry:
     def stop_slowly(self, node: SimulatedNode) -> None:
         """Begins a graceful stop whose last snapshot takes longer than readers may wait."""
         node._workers["state"].busy_until = self._now + 2 * _PATIENCE
+        if not node.driver.compaction.is_busy:  # it may have stored all its entries already
+            node.now(node.driver.compaction.force, Reason.STOP)
         node.stop_gracefully(0.1)
 
     def outlast(self, stopping: SimulatedNode) -> None:

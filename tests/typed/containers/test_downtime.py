@@ -127,9 +127,10 @@ async def test_wall_clocks_end_no_lock(tmp_path: Path, ahead) -> None:
         await node.dict("d", int).set("key", 1, ttl=60)
         lease = await node.lock("l", ttl=60).acquire()
     ahead[ALL] = HOUR
-    async with Node(tmp_path) as node:
-        await asyncio.sleep(0.4)
-        assert await node.lock("l").try_acquire() is None
+    for _ in range(2):  # the second leader finds the leap in the cluster's clock
+        async with Node(tmp_path) as node:
+            await asyncio.sleep(0.4)
+            assert await node.lock("l").try_acquire() is None
     assert lease.token
 
 
