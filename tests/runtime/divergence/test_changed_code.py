@@ -8,7 +8,7 @@ import re
 import threading
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,8 @@ import pytest
 
 from client_cluster import site, until
 from node_cluster import PATIENCE
-from raftfast import Node, RaftError, Rejected, StorageError, cli
+from raftfast import Config, Node, RaftError, Rejected, StorageError, cli
+from raftfast.core.calls.flow_control import FlowControl
 from raftfast.core.member import Need
 from raftfast.node.internals import run_of
 from raftfast.runtime.snapshots.compaction import Compaction
@@ -316,7 +317,8 @@ async def test_slow_stop_of_all_members_with_a_busy_client_needs_no_operator(sho
 
 @pytest.mark.usefixtures("never_quiet")
 async def test_stop_in_a_long_pause_stores_the_calls_that_a_client_has_answered(shops, tmp_path) -> None:
-    async with site(tmp_path, 1, settings={"node_timeout": 0.5}, each=lambda: {"state": shops["first"]()}) as made:
+    settings = {"node_timeout": 0.5, "shutdown_timeout": 0.2}
+    async with site(tmp_path, 1, settings=settings, each=lambda: {"state": shops["first"]()}) as made:
         client = await made.client(state=shops["first"]())
         await client.state.pay(100)
         inner = made.members[0]._member()
@@ -340,17 +342,52 @@ async def test_client_of_a_member_that_stops_slowly_goes_to_another_one(shops, t
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("never_quiet")
-@pytest.mark.parametrize("is_called", [False, True])
-async def test_slow_stop_of_a_lone_worker_is_graceful_unless_a_call_is_answered(shops, tmp_path, is_called) -> None:
+async def test_slow_stop_of_a_lone_worker_is_graceful_while_another_one_calls(shops, tmp_path) -> None:
     settings = {"node_timeout": 0.5}
     async with site(tmp_path, 1, settings=settings, each=lambda: {"state": shops["first"](), "mode": "auto"}) as made:
         client = await made.client(state=shops["first"]())
         await client.state.pay(100)
         async with slow_stop(made.members):
-            await (client.state.pay(100) if is_called else asyncio.sleep(1.1))
-        assert has_stopped(tmp_path / "server-0") is not is_called
-        with pytest.raises(StorageError, match="calls of pay") if is_called else nullcontext():
-            assert (await made.server(0, state=shops["changed"]())).state.balance == 100
+            with pytest.raises((TimeoutError, RaftError)):
+                await asyncio.wait_for(client.state.pay(100), 1.3)
+        await client.abort()
+        assert has_stopped(tmp_path / "server-0")
+        assert (await made.server(0, state=shops["changed"]())).state.balance in (100, 199)
+
+
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("voters", [1, 3])
+async def test_learner_answers_no_call_that_the_last_snapshots_lack(shops, voters: int) -> None:
+    config = Config(node_timeout=1.0, max_voters=voters)
+    async with Cluster(voters + 1, state=shops["first"], config=config) as cluster:
+        (learner,) = (node for node in cluster.nodes if node.node_id not in node._member().raft.voters)
+        others = [node for node in cluster.nodes if node is not learner]
+        await learner.state.pay(100)
+        async with slow_stop(others):
+            paying = asyncio.ensure_future(learner.state.pay(100))
+            await until(lambda: paying.done() or any(vars(node.state)["balance"] == 200 for node in others))
+            await asyncio.sleep(0.3)  # some heartbeats
+            assert (paying.done(), learner.state.balance) == (False, 100)
+            paying.cancel()
+        await learner.abort()
+
+
+@pytest.mark.usefixtures("never_quiet")
+async def test_call_that_ends_during_the_last_snapshot_is_stored_too(shops, tmp_path, monkeypatch) -> None:
+    async with site(tmp_path, 3, each=lambda: {"state": shops["first"]()}) as made:
+        member = next(node for node in made.members if not node.is_leader)
+        await member.state.pay(100)
+        with monkeypatch.context() as patch:
+            patch.setattr(FlowControl, "may_send", lambda *args, **named: False)
+            patch.setattr("raftfast.runtime.procedures.send_calls", lambda *args: (_ for _ in ()))
+            patch.setattr("raftfast.runtime.divergence.changed_code.serves_calls", lambda member: False)
+            member._known().schedule()
+            paying = asyncio.ensure_future(member.state.pay(100))
+            await asyncio.sleep(0)
+            async with slow_stop([member]):
+                patch.undo()
+                await paying
+        assert has_stopped(tmp_path / f"server-{made.members.index(member)}")
 
 
 @pytest.mark.usefixtures("never_quiet")

@@ -154,7 +154,7 @@ class _Node(StrictNode):
         self._comparison.tick()
 
     def _stop_gracefully(self, down: float) -> Procedure[None]:
-        yield from self._watch.end(has_heir=False)
+        yield from self._watch.end()
         self.stop()
         self.simulation.restart_later(self, down)
 

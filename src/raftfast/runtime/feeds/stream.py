@@ -43,9 +43,9 @@ class Owner(Protocol):
 class Stream:
     """The entries and pieces on the link of one client."""
 
-    def __init__(self, driver: Owner, link: Link, refuse: Callable[[str], None], held_until: float) -> None:
+    def __init__(self, driver: Owner, link: Link, refuse: Callable[[str], None], is_held: bool) -> None:
         """`refuse` is called with the reason if the client needs a snapshot that this member can't make."""
-        self.held_until = held_until
+        self.is_held = is_held
         """See `Feeds.hold`."""
         self.after: int | None = None
         """The last entry that the client has or was sent. None while it does not follow this member."""
@@ -89,7 +89,7 @@ class Stream:
         member = self._member
         raft = member.raft
         log = raft.log
-        if self.after is None or not self._has_window_space or member.now < self.held_until:
+        if self.after is None or not self._has_window_space or self.is_held:
             return False
         if self.snapshot is not None and self.snapshot.has_failed:
             self.after = self.snapshot.index  # the client has applied nothing after it
