@@ -41,6 +41,7 @@ def watch_member(engine: Engine, modules: Modules, code: Code, directory: str) -
 
 
 def has_other_code(code: Code, directory: str) -> bool:
-    """Returns whether the last member of a folder had other commands. Raises StorageError. Blocking."""
+    """Returns whether the last member of a folder may have had other commands. Raises StorageError. Blocking."""
     record = CodeRecord.read(KeptFiles(directory)) if code.text else None
-    return record is not None and bool(code.changes_since(record.code))
+    texts = () if record is None else (record.code, *(trial.code for trial in record.trials))
+    return any(map(code.changes_since, texts))

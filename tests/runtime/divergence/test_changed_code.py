@@ -20,7 +20,8 @@ from raftfast import Config, Node, RaftError, Rejected, StorageError, cli
 from raftfast.core.calls.flow_control import FlowControl
 from raftfast.core.member import Need
 from raftfast.node.internals import run_of
-from raftfast.runtime.snapshots.compaction import Compaction
+from raftfast.runtime.divergence.changed_code import CodeWatch
+from raftfast.runtime.snapshots.compaction import Compaction, Reason
 from raftfast.testing import Cluster
 from written_releases import Releases
 
@@ -117,7 +118,10 @@ async def test_quiet_lone_node_can_be_killed_and_edited(shops, tmp_path) -> None
         assert node.state.balance == 100
 
 
-@pytest.mark.parametrize("text", ["{", "[]", '{"code": 1, "since": 0, "has_stopped": true}'])
+BAD_TRIAL = '{"code": "", "since": 0, "has_stopped": true, "trials": [["", "1"]]}'
+
+
+@pytest.mark.parametrize("text", ["{", "[]", '{"code": 1, "since": 0, "has_stopped": true}', BAD_TRIAL])
 async def test_damaged_record_names_its_cure(shops, tmp_path, text: str) -> None:
     await pay_and_die(tmp_path / "data", shops["first"])
     (tmp_path / "data" / "raftfast.code").write_text(text)
@@ -165,7 +169,7 @@ async def paid_and_killed(cluster: Cluster, places: list[int]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("quick_comparisons")
+@pytest.mark.usefixtures("quick_comparisons", "never_quiet")
 @pytest.mark.parametrize("killed", [[0, 1], [0, 1, 2]], ids=["two", "all"])
 async def test_killed_members_get_the_state_from_one_with_the_previous_release(shops, killed, capsys) -> None:
     kinds = [shops["first"]]
@@ -174,7 +178,7 @@ async def test_killed_members_get_the_state_from_one_with_the_previous_release(s
         await deployed(cluster, kinds, shops["changed"], killed)
         if len(killed) == 3:
             await cluster.leader()
-            assert await asyncio.to_thread(cli.run, ["status", f"127.0.0.1:{cluster.nodes[0].bus_port}"]) == 0
+            assert await asyncio.to_thread(cli.run, ["status", f"127.0.0.1:{cluster.nodes[0].bus_port}"]) == 1
             status = capsys.readouterr().out
             assert re.search("calls of pay.*RAFTFAST_REPLAY=pay.*start the previous release", status)
             assert not any(node.ready for node in cluster.nodes)
@@ -187,7 +191,7 @@ async def test_killed_members_get_the_state_from_one_with_the_previous_release(s
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("quick_comparisons")
+@pytest.mark.usefixtures("quick_comparisons", "never_quiet")
 async def test_graceful_stop_before_the_replay_does_not_vouch_for_the_killed_run(shops) -> None:
     kinds = [shops["first"]]
     async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
@@ -200,6 +204,64 @@ async def test_graceful_stop_before_the_replay_does_not_vouch_for_the_killed_run
         await deployed(cluster, kinds, shops["first"], [1])
         await until(lambda: all(node.ready for node in cluster.nodes))
         assert [node.state.balance for node in cluster.nodes] == [100] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick_comparisons")
+async def test_quiet_members_store_one_after_the_other_and_can_be_killed_and_edited(shops, monkeypatch) -> None:
+    start = Compaction.start
+    waits: list[tuple[int, float]] = []
+
+    def noted(self: Compaction, reason: Reason = Reason.REQUEST) -> bool:
+        member = self._member
+        if reason is Reason.QUIET:
+            waits.append((sorted(member.state.nodes).index(member.node_id), member.now - since[self]))
+        return start(self, reason)
+
+    store = CodeWatch._store
+    since: dict[Compaction, float] = {}
+
+    def ordered(self: CodeWatch) -> None:
+        since.setdefault(self._driver.compaction, self._member.now)
+        store(self)
+
+    monkeypatch.setattr(Compaction, "start", noted)
+    monkeypatch.setattr(CodeWatch, "_store", ordered)
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        await cluster.nodes[0].state.pay(100)
+        applied = cluster.nodes[0].status().last_applied
+        await until(lambda: all(node._known().driver.storage.stored_index >= applied for node in cluster.nodes))
+        heartbeat = cluster.nodes[0].config.heartbeat_interval
+        assert all(waited >= rank * heartbeat for rank, waited in waits)
+        await asyncio.gather(*map(cluster.kill, cluster.nodes))
+        await deployed(cluster, kinds, shops["changed"], [0, 1, 2])
+        await until(lambda: all(node.ready for node in cluster.nodes))
+        assert [node.state.balance for node in cluster.nodes] == [100] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", ["together", "one by one"])
+async def test_crash_just_after_a_deploy_and_a_rollback_change_no_answer(shops, monkeypatch, start: str) -> None:
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        await cluster.nodes[0].state.clear()
+        monkeypatch.setattr(CodeWatch, "tick", lambda self: None)  # the crash comes before the next one
+        if start == "together":
+            await asyncio.gather(*(node.close() for node in cluster.nodes))
+        for at in range(3):
+            await deployed(cluster, kinds, shops["changed"], [at])
+            if start == "one by one":
+                await until(lambda: all(node.ready for node in cluster.nodes))
+        await until(lambda: cluster.nodes[2].ready)
+        await cluster.nodes[2].state.pay(100)
+        await until(lambda: all(node.status().durable_index >= node.status().commit_index for node in cluster.nodes))
+        await asyncio.gather(*map(cluster.kill, cluster.nodes))
+        await deployed(cluster, kinds, shops["first"], [0, 1, 2])
+        assert all(node._member().raft.doubt for node in cluster.nodes)
+        await deployed(cluster, kinds, shops["changed"], [2])
+        await until(lambda: all(node.ready for node in cluster.nodes))
+        assert [node.state.balance for node in cluster.nodes] == [99] * 3
 
 
 @pytest.mark.slow

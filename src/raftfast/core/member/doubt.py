@@ -74,6 +74,8 @@ class Doubt:
         """Since when a member has needed a snapshot that one of those should send."""
         self.on_repaired: Callable[[Any], None] = lambda app: None
         """Called with the snapshot that has replaced an outvoted state, before a later entry is applied."""
+        self.on_code_accepted: Callable[[], None] = lambda: None
+        """Called when a doubt about changed commands has ended, before they apply an entry."""
         self._has_changed_calls: Callable[[int], bool] | None = None
         """None unless changed commands are the reason. See `begin_for_code`."""
         self._searched_in = 0
@@ -106,6 +108,13 @@ class Doubt:
         self.backup = path
         self._tell(Need.REPAIR)
 
+    def on_reloaded(self, path: str) -> None:
+        """Ends the doubt, because the only voter has replaced its outvoted state, which is in this file now."""
+        self.backup = path
+        self.differs_since = math.inf
+        self._context.count("states_repaired")
+        self.end()
+
     def on_installed(self, app: Any) -> None:
         """Ends the doubt, if there is one, because a snapshot has replaced the state."""
         self.differs_since = math.inf
@@ -117,9 +126,10 @@ class Doubt:
 
     def end(self) -> None:
         """Goes on with the present state."""
+        self._raft.doubt = ""
         if self._has_changed_calls is not None:
             self.code_since = self._raft.last_applied
-        self._raft.doubt = ""
+            self.on_code_accepted()
         self._tell(Need.NOTHING)
 
     def _tell(self, need: Need) -> None:
@@ -145,7 +155,8 @@ class Doubt:
     def _lead(self, leadership: Leadership, now: float) -> None:
         raft = self._raft
         if self._has_changed_calls is None:
-            if self._is_over(max(leadership.elected_at, self.differs_since), now):
+            is_reloading = self.need is Need.TIME and len(raft.voters) == 1
+            if not is_reloading and self._is_over(max(leadership.elected_at, self.differs_since), now):
                 self._give_in("no other voter can lead")
         elif self._searched_in != raft.current_term:  # a leader has all committed entries
             self._searched_in = raft.current_term
