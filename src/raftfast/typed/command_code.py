@@ -14,6 +14,7 @@ from raftfast.runtime.divergence.interfaces import Change, Code
 from raftfast.statemachine import StateMachine
 
 from .router import OWN, Router
+from .spare import spare_maker
 from .state.source import BODY, Files, Reach, Search, digest_of
 from .state.state import Command, State
 
@@ -142,6 +143,7 @@ class CommandCode(Code):
         self._keys = keys
         self._inner = state._inner
         self._methods = _commands_of(state).methods
+        self.make_spare = spare_maker(state)
         self.refusals = refuse_nondeterministic(state)
         self._text: tuple[bytes | None, str] = None, ""
 

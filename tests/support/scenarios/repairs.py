@@ -88,6 +88,9 @@ class _Files:
     def write_code(self, data: bytes) -> None:
         self.code = data
 
+    def backup_bytes(self, name: str) -> int:
+        return 0
+
     def save_backup(self, name: str, head: object, snapshot: object) -> str:
         return name
 

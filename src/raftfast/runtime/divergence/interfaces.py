@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from raftfast.runtime.storage import BackupHead, SnapshotFile
+from raftfast.statemachine import Replacement, StateMachine
 
 
 class Change(NamedTuple):
@@ -14,6 +15,15 @@ class Change(NamedTuple):
     name: str
     prefix: bytes
     part: str
+
+
+class Spare(NamedTuple):
+    """A new machine like that of a node, on which any thread may replay the log."""
+
+    machine: StateMachine
+    compared_state: Callable[[], tuple[str, Iterable[bytes]] | None]
+    replacement: Callable[[], Replacement]
+    """Returns what gives the node's machine the state that this one has then. Blocking."""
 
 
 class Code:
@@ -27,6 +37,9 @@ class Code:
 
     way_out = ""
     """The environment variable that names the commands whose changes do not count."""
+
+    make_spare: Callable[[], Spare] | None = None
+    """None if a second machine might share files or other resources with the first."""
 
     def changes_since(self, text: str) -> list[Change]:
         """Returns the commands that would replay the log otherwise than those which `text` describes."""
@@ -57,6 +70,9 @@ class Files(Protocol):
 
     def write_code(self, data: bytes, /) -> None:
         """Replaces the file durably, in one step."""
+
+    def backup_bytes(self, name: str, /) -> int:
+        """Returns the size of the backup of this name, or 0 if there is none."""
 
     def save_backup(self, name: str, head: BackupHead, snapshot: SnapshotFile, /) -> str:
         """Replaces the backup of this name durably, in one step. Returns its path."""

@@ -30,8 +30,16 @@ class KeptFiles:
             self._disk.fsync(fd)
         self._put_in_place(self._code)
 
+    def _backup_path(self, name: str) -> str:
+        return os.path.join(self._directory, f"differed-{name}.backup")
+
+    def backup_bytes(self, name: str) -> int:
+        with suppress(FileNotFoundError):
+            return os.path.getsize(self._backup_path(name))
+        return 0
+
     def save_backup(self, name: str, head: BackupHead, snapshot: SnapshotFile) -> str:
-        path = os.path.join(self._directory, f"differed-{name}.backup")
+        path = self._backup_path(name)
         with suppress(FileNotFoundError):
             os.unlink(f"{path}.new")
         write_backup(f"{path}.new", head, snapshot.read, self._disk)
