@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any
+from typing import Any, cast
 
 from raftfast.typed.large_dict.editor import Editor
 from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.values import codec, walk
+from raftfast.typed.values.chains import ChainDescriber
 from raftfast.typed.values.classes import Classes
 from raftfast.typed.values.describing import MAX_NESTING, NO_DATA, Describer
 from raftfast.typed.values.details import Details
@@ -20,7 +21,9 @@ from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, packed
 from raftfast.typed.values.outlines import outline_of
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.shapes import CollectionShape, DictShape, Malformed, OptionalShape, PathKey, Refused
+from raftfast.typed.values.sieve import is_left_out, skipping_of
 from raftfast.typed.values.walk_kinds import Ranges
+from raftfast.version import since
 
 CHECKSUM = "="
 DETAILS = "#"
@@ -39,10 +42,13 @@ class Capture:
     """One pass over fields, which must not change meanwhile. Take the `parts` of each, and then the `details`.
 
     An item that can't be written is left out of the text of its list or dict. Any other such field has no text at all.
+    From `since.LINKED_RECORDS` on, the same holds for a value that `sieve` calls swollen.
     """
 
-    def __init__(self, forms: dict[str, Form], values: dict[str, Any], classes: Classes) -> None:
+    def __init__(self, forms: dict[str, Form], values: dict[str, Any], classes: Classes, level: int) -> None:
         self._forms = forms
+        self._level = level
+        self._sifts = level >= since.LINKED_RECORDS
         self._values = values
         self._classes = classes
         self._ranges: Ranges = {}
@@ -60,20 +66,28 @@ class Capture:
         shape = form.shape.inner if isinstance(form.shape, OptionalShape) else form.shape
         if isinstance(shape, DictShape | CollectionShape) and type(value) in {dict, list}.intersection(shape.kinds):
             self._wrong_items[name] = writer.left_out
-            return writer.fitting_parts(shape, value, MAX_STORED_DEPTH)
+            skipping = skipping_of(shape) if self._sifts else None
+            return writer.fitting_parts(shape, value, MAX_STORED_DEPTH, skipping)
+        if self._sifts and is_left_out(shape, value):
+            self._wrong_fields.append(name)
+            return None
         try:
             return list(writer.parts(form.shape, value, MAX_STORED_DEPTH))
         except Refused:
             self._wrong_fields.append(name)
             return None
 
+    def skipped_rows(self, form: Form) -> Callable[[tuple[Any, ...]], bool] | None:
+        """Returns the test for the objects of a `LargeDict` that are left out untried, if there is one."""
+        return skipping_of(cast(LargeForm, form).shape, are_rows=True).skips if self._sifts else None
+
     def _rows(self, name: str, form: LargeForm, value: Any) -> Iterable[Part]:
-        texts, wrong = form.kept_texts(value)
+        texts, wrong = form.kept_texts(value, self.skipped_rows(form))
         self._wrong_items[name] = list(wrong)
         positions = [position for position, _, _ in wrong]
         self._kept[name] = [
             (key if type(key) in (str, int) else (position - bisect_left(positions, position),), item)
-            for position, key, item in value._pages.kept_items()
+            for position, key, item in (value._pages.kept_items() if texts else ())
             if key in texts
         ]
         return [form.draft(value, texts)]
@@ -95,25 +109,25 @@ class Capture:
             if len(path) == 1 and (left_out := {each[0] for each in self._wrong_items.get(path[0], ())}):
                 keys = (key for position, key in enumerate(container) if position not in left_out)
                 found.keyed[at] = path, outline, dict.fromkeys(keys)  # a reader replaces the keys of the text
-        details = Details(self._classes, constants, found)
+        details = Details(self._classes, constants, found, self._level)
         for name in self._wrong_fields:
             details.add_field(name, outline_of(self._forms[name].shape), self._values[name])
         for name, items in self._wrong_items.items():
             if found.first.get(id(self._values[name]), (name,)) == (name,):
-                for item in items:
-                    details.add_item(name, outline_of(self._forms[name].shape), *item)
+                details.add_items(name, outline_of(self._forms[name].shape), items)
         details.describe_attributes()
         return details
 
 
-def can_keep(field: Any, refused: Refused, classes: Classes) -> bool:
+def can_keep(field: Any, refused: Refused, classes: Classes, level: int) -> bool:
     """Returns whether details can hold the item of a field that its text has refused. It tries no other item."""
     step = refused.path[-1] if refused.path else None
     if isinstance(step, PathKey):
         field = field[step.key]
     elif type(field) is list and type(step) is int:
         field = field[step]
-    return Describer(classes, {}).attribute(field) is not NO_DATA
+    describer = ChainDescriber if level >= since.LINKED_RECORDS else Describer
+    return describer(classes, {}).attribute(field) is not NO_DATA
 
 
 def texts_of(details: Details, comma: bytes) -> Iterator[bytes]:

@@ -73,7 +73,7 @@ class Conversion:
     def _convert_with_details(self) -> None:
         """Converts the fields that have details or share an object. They replace the present ones together."""
         old = self._forms | {name: form for name, (form, _) in self._changed.items()}
-        capture = Capture(old, self._values, self._classes_for(old.values()))
+        capture = Capture(old, self._values, self._classes_for(old.values()), self._level)
         try:
             texts = {name: None if (parts := capture.parts(name)) is None else list(parts) for name in sorted(old)}
             details = capture.details(self._constants, only_wrong=self._splits)
@@ -82,7 +82,11 @@ class Conversion:
             names = _fields_in(stored) & old.keys()
             if names.isdisjoint(self._changed):
                 return
-            new = {name: self._read(name, old[name], text) for name in names if (text := texts.pop(name)) is not None}
+            new = {
+                name: self._read(name, old[name], text, capture)
+                for name in names
+                if (text := texts.pop(name)) is not None
+            }
             forms = {name: self._forms[name] for name in names}
             apply_details(forms, new, stored, self._classes_for(self._forms.values()))
         except (TypeError, ValueError) as error:  # a value of no supported type stays until a command replaces it
@@ -94,11 +98,12 @@ class Conversion:
             self._changed.pop(name, None)
             old[name].free(held[name])
 
-    def _read(self, name: str, old: Form, parts: list[Part]) -> Any:
+    def _read(self, name: str, old: Form, parts: list[Part], capture: Capture) -> Any:
         form = self._forms[name]
-        editor = form.editor_for_conversion(self._values[name], old) if isinstance(form, LargeForm) else None
-        if editor is not None:
-            return editor
+        if isinstance(form, LargeForm):
+            editor = form.editor_for_conversion(self._values[name], old, capture.skipped_rows(old))
+            if editor is not None:
+                return editor
         # A dict whose keys change between `str` and `str | None` has a text that only the old form reads.
         return (old if may_fail(old) else form).decode_pieces(PieceWriter(codec, PIECE_BYTES).joined(parts))
 

@@ -10,28 +10,30 @@ from enum import Enum
 from itertools import chain, repeat
 from operator import itemgetter
 from typing import Any, TypeAlias
-from zlib import crc32
+
+from raftfast.version import since
 
 from . import walk
+from .chains import ChainDescriber
+from .checksums import DescribedChecksums, ValueChecksums, checksum
 from .classes import Classes
 from .derived import Constant, Derived, has_scalars
-from .describing import MAX_NESTING, NO_DATA, Describer, Undescribable, attributes_of_subclass, base_of
+from .describing import NO_DATA, Describer, Undescribable, attributes_of_subclass, base_of
 from .hints import MAX_STORED_DEPTH
 from .outlines import part_of
 from .pieces import PIECE_BYTES, codec_of
-from .shapes import ABSENT, CollectionShape, DictLike
-from .singles import is_plain_value
+from .shapes import ABSENT, CollectionShape
 from .walk_kinds import SCALARS, Kind, Path
 
 Detail: TypeAlias = tuple[Any, ...]
 
 _DEPTH = MAX_STORED_DEPTH + 1
 
+_GROUP = 1000
+"""The values that go into a checksum in one step. Changing it changes digests."""
+
 _VALUE = itemgetter(2)
 """Takes the value out of a finding of a walk."""
-
-_CONTENTS = ("name", "bits", "text", "str", "int", "float")
-"""The keys of a description that have a single value, and not its class."""
 
 
 class Details:
@@ -40,17 +42,25 @@ class Details:
     The methods of the first stage raise Undescribable, with the name of a field at the start of its text.
     """
 
-    def __init__(self, classes: Classes, constants: dict[int, Any], found: walk.Walk) -> None:
+    def __init__(self, classes: Classes, constants: dict[int, Any], found: walk.Walk, level: int) -> None:
         """Describes what a walk has found, except for the attributes."""
         self._found = found
         self._constants = constants
         self._derived = Derived(classes, constants)
-        self._describer = Describer(classes, found.first)
+        self._is_linked = level >= since.LINKED_RECORDS
+        self._describer = (ChainDescriber if self._is_linked else Describer)(classes, found.first)
         self._details: list[Detail] = []
-        self._checksums = _Checksums(classes)
+        self._left_out: list[Detail] = []
+        """The fields and items that the text lacks."""
         self._compared: list[Any] = []
         """The part of the details that digests cover."""
+        self._checksums = ValueChecksums(classes)
+        self._of_text = ChainDescriber(classes, {}, step=-1)
+        self._in_text: dict[Path, Any] = {}
+        """The description of each value of the text that is a part of those. Only their checksum needs it."""
         self._of_subclasses: list[tuple[Path, str, Any]] = []
+        self._of_containers: list[Detail] = []
+        """The attributes of subclasses of containers: first their values, and then their details."""
         self._described: dict[int, Any] = {}
         """By its number in the walk, the description of each attribute that does not describe itself."""
         self._deriving: list[tuple[Any, Iterable[bytes]]] = []
@@ -92,32 +102,40 @@ class Details:
 
     def _add_keys(self, path: Path, outline: walk.Outline, container: Any) -> None:
         hint = part_of(outline, container, None, is_key=outline.kind == Kind.DICT)
-        if outline.kind == Kind.SET:
-            self._details.append(("keys", path, self._describer.members(container, hint)))
-        else:
-            self._details.append(("keys", path, [self._describer.described(key, hint) for key in container]))
+        keys = self._describer.ordered(container, hint) if outline.kind == Kind.SET else container
+        self._details.append(("keys", path, [self._describer.whole(key, hint) for key in keys]))
 
     def add_field(self, name: str, outline: walk.Outline, value: Any) -> None:
         """Adds a field that the text lacks."""
-        self._add(name, "field", (), (value, outline))
-
-    def add_item(self, name: str, outline: walk.Outline, position: int, *item: Any) -> None:
-        """Adds an item that the text of a field lacks: its key if it has one, and its value."""
-        hints = [part_of(outline, {}, None, is_key=True), part_of(outline, {} if len(item) > 1 else [], None)]
-        self._add(name, "item", (position,), *zip(item, hints[-len(item) :], strict=True))
-
-    def _add(self, name: str, kind: str, head: tuple[int, ...], *values: tuple[Any, walk.Outline | None]) -> None:
         try:
-            self._details.append((kind, (name,), *head, *(self._describer.described(*each) for each in values)))
+            self._left_out.append(("field", (name,), self._describer.whole(value, outline)))
         except Undescribable as error:
             raise Undescribable(f"{name} {error}") from None
-        self._compared.append((name, *head, *(self._checksums.of(value) for value, _ in values)))
+        if not self._is_linked:
+            self._compared.append((name, self._checksums.of(value)))
+
+    def add_items(self, name: str, outline: walk.Outline, items: list[tuple[Any, ...]]) -> None:
+        """Adds the items that the text of a field lacks. Each has its position, its key if any, and its value."""
+        path, whole = (name,), self._describer.whole
+        try:
+            if items and len(items[0]) == 2:
+                hint = part_of(outline, [], None)
+                self._left_out += [("item", path, at, whole(item, hint)) for at, item in items]
+            else:
+                of_key, hint = part_of(outline, {}, None, is_key=True), part_of(outline, {}, None)
+                self._left_out += [("item", path, at, whole(key, of_key), whole(item, hint)) for at, key, item in items]
+        except Undescribable as error:
+            raise Undescribable(f"{name} {error}") from None
+        if not self._is_linked:
+            self._compared += [(name, at, *map(self._checksums.of, item)) for at, *item in items]
 
     def describe_attributes(self) -> None:
         """Ends the first stage."""
+        if self._is_linked and self._left_out:
+            self._in_text = {path: self._of_text.attribute(each) for path, each in self._describer.in_text.items()}
         for path, name, value in self._of_subclasses:
             if (description := self._describer.attribute(value)) is not NO_DATA:
-                self._details.append(("attribute", path, name, description))
+                self._of_containers.append(("attribute", path, name, description))
         if self._found.has_objects:
             for at, (_, _, value, _) in enumerate(self._found.attributes):
                 if type(value) not in SCALARS:
@@ -132,9 +150,11 @@ class Details:
     def finish(self) -> tuple[int | None, Iterator[Detail]]:
         """Returns the checksum of what all sound members agree on, or None if that is nothing; and the details.
 
-        It covers the values that the text leaves out, and the public attributes that are scalars. See `_Checksums`.
+        It covers the values that the text leaves out, and the public attributes that are scalars. See `checksums`.
         """
         attributes = list(self._attributes())
+        if self._is_linked and self._left_out:
+            self._compared = self._sums_of_descriptions()
         self._compared += (
             each[1:]
             for each in attributes
@@ -142,9 +162,15 @@ class Details:
         )
         total = None
         for each in self._compared:
-            total = _checksum(each, total or 0)
+            total = checksum(each, total or 0)
         same = (("same", *each) for each in self._found.shared)
-        return total, chain(self._of_members(), self._details, same, attributes)
+        return total, chain(self._of_members(), self._details, self._left_out, self._of_containers, same, attributes)
+
+    def _sums_of_descriptions(self) -> list[Any]:
+        parts = [each for _, path, *data in self._left_out for each in (*path, *data)]
+        describers = [self._describer, self._of_text]
+        sums, cycles = DescribedChecksums(self._derived.classes, describers, self._in_text).of(parts)
+        return [*(sums[at : at + _GROUP] for at in range(0, len(sums), _GROUP)), cycles]
 
     def _attributes(self) -> Iterator[Detail]:
         """Yields the attributes that reading would not give back. That runs the code of their classes."""
@@ -173,54 +199,6 @@ class Details:
             if description is not NO_DATA:
                 yield "attribute", path, name, description
         yield from (("no attribute", *key) for key in lacking)
-
-
-def _checksum(parts: Any, start: int = 0) -> int:
-    """Takes scalars in lists and tuples. `repr` would depend on the version of Unicode."""
-    return crc32(ascii(parts).encode(), start)
-
-
-class _Checksums:
-    """Sums up the values that the text leaves out: items of containers, fields that the hints lead to, single values.
-
-    Their descriptions differ between sound members. One member may share a constant of the program where another has a
-    restored copy, a local read may fill a cache, and a release may rename a class or add a field to a subclass.
-    """
-
-    def __init__(self, classes: Classes) -> None:
-        self._classes = classes
-        self._known: dict[int, tuple[Any, int]] = {}
-        """By `id`, each value so far with its checksum. That is 0 while a cycle leads back to the value."""
-
-    def of(self, value: Any, depth: int = MAX_NESTING) -> Any:
-        """Takes a value that can be described. Returns a scalar as it is, and else a checksum."""
-        if type(value) in SCALARS:
-            return value
-        if id(value) in self._known:
-            return self._known[id(value)][1]
-        is_kept = not (isinstance(value, tuple | frozenset) or is_plain_value(type(value)))  # or a restore copies it
-        if is_kept:
-            self._known[id(value)] = value, 0
-        result = _checksum(self._parts(value, depth - 1) if depth else ())
-        if is_kept:
-            self._known[id(value)] = value, result
-        return result
-
-    def _parts(self, value: Any, depth: int) -> list[Any]:
-        kind = type(value)
-        base = base_of(value)
-        if (shape := self._classes.hinted_base(kind)) is not None:
-            fields = shape.adapter.values(value).items()
-            return [self.of(item, depth) for name, item in fields if not self._classes.is_omitted(kind, name)]
-        if base is dict or isinstance(value, DictLike):
-            return [(self.of(key, depth), self.of(item, depth)) for key, item in list(value.items())]
-        if base in (set, frozenset):
-            return sorted(ascii(self.of(each, depth)) for each in value)
-        if base not in (None, str, int, float, bytes):
-            return [self.of(each, depth) for each in value]
-        is_single = isinstance(value, Enum) or base is not None or self._classes.is_single(kind)
-        description = Describer(self._classes, {}).attribute(value) if is_single else {}
-        return [description.get(key) for key in _CONTENTS] if type(description) is dict else []
 
 
 def _is_converted(outline: walk.Outline, value: Any) -> bool:

@@ -324,6 +324,14 @@ class DetailReader:
             raise Malformed("has a value that does not fit")
         if SECRET in description:
             return self._built(description[SECRET], outline)
+        if "rest" in description:
+            value = self._built(description["first"], outline)
+            for each in description["rest"]:
+                if "again" in each:
+                    self._note_attributes(self._numbered[each["again"]], each)
+                else:
+                    self._built(each, self._promised[each["number"]][1])
+            return value
         if "again" in description:
             return self._again(description["again"], outline)
         if "at" in description:
@@ -344,9 +352,12 @@ class DetailReader:
                 raise Unreadable(f"has a {shown(kind.__name__)}, which is no supported type")
             return self._closed(description, form_of(kind).read(description["text"]))
         value = self._record(description, outline) if "record" in description else self._built_in(description, outline)
+        self._note_attributes(value, description)
+        return value
+
+    def _note_attributes(self, value: Any, description: dict[str, Any]) -> None:
         for name, each in description.get("attributes", {}).items():
             self._attributes.append((value, name, self._built(each)))
-        return value
 
     def _again(self, number: int, outline: walk.Outline | None) -> Any:
         if number not in self._numbered:
@@ -434,7 +445,7 @@ class DetailReader:
         if base not in _CONTAINERS:
             if type(plain := self._built(stored)) is not base:
                 raise Malformed("has a value that does not fit")
-            return _filled(value, base, plain)
+            return self._closed(description, _filled(value, base, plain))
         empty = None if base in (tuple, frozenset) else value
         self._opened(description, empty)
         if base is dict:

@@ -172,9 +172,14 @@ def attributes_of(shape: RecordShape, record: Any) -> dict[str, Any]:
 
     A name that begins with `_` counts as a cache, unless it is a private attribute that a pydantic model declares.
     """
+    return attributes_function(shape)(record)
+
+
+def attributes_function(shape: RecordShape) -> Callable[[Any], dict[str, Any]]:
+    """Returns `attributes_of` for the records of one shape."""
     if attributes_of not in shape.codecs:
         shape.codecs[attributes_of] = _attributes_function(shape)
-    return shape.codecs[attributes_of](record)  # type: ignore[no-any-return]
+    return shape.codecs[attributes_of]  # type: ignore[no-any-return]
 
 
 def _attributes_function(shape: RecordShape) -> Callable[[Any], dict[str, Any]]:
@@ -183,6 +188,8 @@ def _attributes_function(shape: RecordShape) -> Callable[[Any], dict[str, Any]]:
     has_private = bool(getattr(shape.kind, "__private_attributes__", None))
 
     def attributes(record: Any) -> dict[str, Any]:
+        if not (has_private or slots) and (usual is None or usual.issuperset(record.__dict__)):
+            return {}
         found = dict(record.__pydantic_private__ or ()) if has_private else {}
         for name, value in () if usual is None else list(record.__dict__.items()):
             if name not in (usual or ()) and type(name) is str and name[:1] != "_":

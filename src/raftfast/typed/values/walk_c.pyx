@@ -13,7 +13,7 @@ from cpython.tuple cimport PyTuple_New, PyTuple_SET_ITEM
 from . import shapes as _shapes
 from . import walk_kinds as _kinds
 
-__all__ = ["Outline", "Walk"]
+__all__ = ["Outline", "Survey", "Walk"]
 
 cdef enum:
     OPTIONAL, UNION, SINGLE, TIME, CHOICE, CLOSED, ITEMS, FIXED, SET, DICT, KEYED, RECORD  # as in `Kind`
@@ -405,3 +405,6 @@ cdef class Walk:
             if len(self.attributes) > start + 1:
                 self.attributes[start:] = sorted(self.attributes[start:])
         return 0
+
+
+include "include/survey.pxi"

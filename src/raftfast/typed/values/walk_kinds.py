@@ -24,6 +24,16 @@ MAX_DEPTH = 130
 SAFE_DEPTH = 30
 """A value of this depth is not too deep to be written, although a union or a deque takes several levels of JSON."""
 
+SWOLLEN_HEIGHT = 8
+SWOLLEN_PARTS = 4096
+"""A `Survey` asks whether a value is swollen if it has more levels and more parts. Changing them changes digests."""
+
+GROWTH_BETWEEN_TESTS = 8
+"""It asks again about an outer value only if that has so many times the parts."""
+
+MAX_PARTS = 1 << 40
+"""No text has more parts."""
+
 
 class Kind(IntEnum):
     """The kinds of outlines. The values of those from `CLOSED` on may have an identity that matters."""

@@ -8,15 +8,31 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from functools import cache
 from itertools import islice
 from typing import Any, final
 
 from .shapes import ABSENT, DictLike
-from .walk_kinds import MAX_DEPTH, SAFE_DEPTH, SCALARS, Kind, Path, Ranges, has_usual_zone
+from .walk_kinds import (
+    GROWTH_BETWEEN_TESTS,
+    MAX_DEPTH,
+    MAX_PARTS,
+    SAFE_DEPTH,
+    SCALARS,
+    SWOLLEN_HEIGHT,
+    SWOLLEN_PARTS,
+    Kind,
+    Path,
+    Ranges,
+    has_usual_zone,
+)
 
-__all__ = ["Outline", "Walk"]
+__all__ = ["Outline", "Survey", "Walk"]
 
 _MAX_INT = 1 << 63
+
+_ENDLESS = -1
+_TOO_DEEP = -2
 
 
 @final
@@ -285,3 +301,59 @@ def _count_alone() -> int:
 
 _ALONE = _count_alone()
 """What `_references` returns for a value that only one container holds."""
+
+
+@final
+class Survey:
+    """Counts the parts of values as their text would have them, in a time that follows the number of objects."""
+
+    def __init__(
+        self, parts_of: Callable[[type], Any], is_swollen: Callable[[Any, int], bool], asks_always: bool
+    ) -> None:
+        """`parts_of` gives the attributes to follow in a record, True for a container, and else False.
+
+        `is_swollen` takes a deep and large value with the number of its parts. Unless it `asks_always`, the compiled
+        twin takes the answer for False if no part has a second reference.
+        """
+        self._parts_of = cache(parts_of)
+        self._is_swollen = is_swollen
+        self._known: dict[int, tuple[Any, int, int, int]] = {}
+        """By `id`, values with the result of `_measure`."""
+
+    def is_endless(self, value: Any) -> bool:
+        """Returns whether a value has a swollen part, contains itself, or has more than `MAX_DEPTH` levels."""
+        return self._measure(value, MAX_DEPTH)[0] < 0
+
+    def _measure(self, value: Any, depth: int) -> tuple[int, int, int]:
+        """Returns the number of records and filled containers in a value, its height, and that number at its last test.
+
+        The first number is `_ENDLESS`, or `_TOO_DEEP` if the value may only lack depth in this place.
+        """
+        names = self._parts_of(type(value))
+        if not names or (names is True and not len(value)):
+            return 0, 0, 0
+        if id(value) in self._known:
+            return self._known[id(value)][1:]
+        if not depth:
+            return _TOO_DEEP, 0, 0
+        self._known[id(value)] = value, _ENDLESS, 0, 0
+        if names is not True:
+            parts = [getattr(value, name, None) for name in names]
+        else:
+            parts = [*value, *value.values()] if isinstance(value, dict) else value
+        count, height, tested = 1, 0, 0
+        for part in parts:
+            inner = self._measure(part, depth - 1)
+            if inner[0] == _TOO_DEEP:
+                del self._known[id(value)]
+            if inner[0] < 0:
+                return inner
+            count, height, tested = count + inner[0], max(height, inner[1]), max(tested, inner[2])
+        if height >= MAX_DEPTH or count > MAX_PARTS:
+            return _ENDLESS, 0, 0
+        if height >= SWOLLEN_HEIGHT and count > max(SWOLLEN_PARTS, GROWTH_BETWEEN_TESTS * tested):
+            if self._is_swollen(value, count):
+                return _ENDLESS, 0, 0
+            tested = count
+        self._known[id(value)] = value, count, height + 1, tested
+        return count, height + 1, tested

@@ -1,0 +1,154 @@
+"""Sums up the values that the text of a state leaves out, so that digests cover them.
+
+Their descriptions differ between sound members. One member may share a constant of the program where another has a
+restored copy, a local read may fill a cache, and a release may rename a class or add a field to a subclass. So a
+checksum has only the items of containers, the fields that the hints lead to, and single values.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Any
+from zlib import crc32
+
+from .classes import Classes
+from .describing import MAX_NESTING, NO_DATA, Describer, base_of
+from .library_types import SECRET
+from .records import FIELDS_SET
+from .shapes import DictLike
+from .singles import is_plain_value
+from .walk_kinds import SCALARS
+
+_CONTENTS = ("name", "bits", "text", "str", "int", "float")
+"""The keys of a description that have a single value, and not its class."""
+
+_LISTS = ("list", "tuple", "deque", "dict", "set", "frozenset")
+
+_NEIGHBOURS = 4
+"""A value in a cycle is summed up with what so many steps lead to."""
+
+
+def checksum(parts: Any, start: int = 0) -> int:
+    """Takes scalars in lists and tuples. `repr` would depend on the version of Unicode."""
+    return crc32(ascii(parts).encode(), start)
+
+
+class DescribedChecksums:
+    """Serves from `since.LINKED_RECORDS` on. It needs only descriptions, so commands may go on meanwhile.
+
+    The result depends neither on sharing nor on the order of a set, also in cycles and in chains of any length.
+    """
+
+    def __init__(self, classes: Classes, describers: list[Describer], in_text: dict[Any, Any]) -> None:
+        """`in_text` has by its path the description of each value of the text to which the others refer."""
+        self._in_text = in_text
+        self._numbered = {number: each for describer in describers for number, each in describer.numbered.items()}
+        self._names = {
+            name: _compared_fields(classes, kind) for describer in describers for name, kind in describer.kinds.items()
+        }
+        self._sums: dict[int, int | None] = {}
+        """By the `id` of its description, the checksum of each value. It is None while a cycle may lead back there."""
+        self._endless: dict[int, tuple[bool, list[Any]]] = {}
+        """For each value that leads to a cycle, whether it is a set, and its parts."""
+
+    def of(self, descriptions: list[Any]) -> tuple[list[Any], int]:
+        """Returns a scalar or a checksum for each description, and one checksum of all the cycles."""
+        roots = list(map(self._target, descriptions))
+        for root in roots:
+            if type(root) is dict and id(root) not in self._sums:
+                self._visit(root)
+        for _ in range(_NEIGHBOURS):
+            self._sums |= {key: self._sum(*each) for key, each in self._endless.items()}
+        cycles = sum({self._sums[key] or 0 for key in self._endless})
+        return [self._sums[id(each)] if type(each) is dict else each for each in roots], cycles
+
+    def _visit(self, root: dict[str, Any]) -> None:
+        """Sums up the values that lead to no cycle. A chain may be too long for recursion."""
+        sums = self._sums
+        path = [self._opened(root)]
+        while path:
+            key, is_set, parts, rest = path[-1]
+            for part in rest:
+                if type(part) is dict and id(part) not in sums:
+                    path.append(self._opened(part))
+                    break
+            else:
+                path.pop()
+                if any(type(each) is dict and sums[id(each)] is None for each in parts):
+                    self._endless[key] = is_set, parts
+                else:
+                    sums[key] = self._sum(is_set, parts)
+
+    def _opened(self, description: dict[str, Any]) -> tuple[int, bool, list[Any], Any]:
+        self._sums[id(description)] = None
+        if "record" in description:
+            parts = list(map(description["fields"].get, self._names[description["record"]]))
+        elif name := next(filter(description.__contains__, _LISTS), None):
+            parts = description[name]
+        else:
+            parts = [ascii([description.get(key) for key in _CONTENTS])]
+        if dict in map(type, parts):
+            parts = list(map(self._target, parts))
+        return id(description), "set" in description or "frozenset" in description, parts, iter(parts)
+
+    def _target(self, description: Any) -> Any:
+        """Returns the description that has the content of a value."""
+        while type(description) is dict:
+            if "again" in description:
+                description = self._numbered[description["again"]]
+            elif "at" in description:
+                description = self._in_text[description["at"]]
+            elif SECRET in description or "first" in description:
+                description = description.get(SECRET, description.get("first"))
+            else:
+                break
+        return None if description is NO_DATA else description
+
+    def _sum(self, is_set: bool, parts: list[Any]) -> int:
+        sums = [(self._sums[id(each)],) if type(each) is dict else each for each in parts]
+        return checksum(sorted(map(ascii, sums)) if is_set else sums)
+
+
+def _compared_fields(classes: Classes, kind: type) -> list[str]:
+    shape = classes.hinted_base(kind)
+    names = [] if shape is None else sorted(shape.fields)
+    return [name for name in names if name != FIELDS_SET and not classes.is_omitted(kind, name)]
+
+
+class ValueChecksums:
+    """Serves below `since.LINKED_RECORDS`, and looks at the values themselves."""
+
+    def __init__(self, classes: Classes) -> None:
+        self._classes = classes
+        self._known: dict[int, tuple[Any, int]] = {}
+        """By `id`, each value so far with its checksum. That is 0 while a cycle leads back to the value."""
+
+    def of(self, value: Any, depth: int = MAX_NESTING) -> Any:
+        """Takes a value that can be described. Returns a scalar as it is, and else a checksum."""
+        if type(value) in SCALARS:
+            return value
+        if id(value) in self._known:
+            return self._known[id(value)][1]
+        is_kept = not (isinstance(value, tuple | frozenset) or is_plain_value(type(value)))  # or a restore copies it
+        if is_kept:
+            self._known[id(value)] = value, 0
+        result = checksum(self._parts(value, depth - 1) if depth else ())
+        if is_kept:
+            self._known[id(value)] = value, result
+        return result
+
+    def _parts(self, value: Any, depth: int) -> list[Any]:
+        kind = type(value)
+        base = base_of(value)
+        if (shape := self._classes.hinted_base(kind)) is not None:
+            fields = shape.adapter.values(value).items()
+            return [self.of(item, depth) for name, item in fields if not self._classes.is_omitted(kind, name)]
+        if base is dict or isinstance(value, DictLike):
+            return [(self.of(key, depth), self.of(item, depth)) for key, item in list(value.items())]
+        if base in (set, frozenset):
+            return sorted(ascii(self.of(each, depth)) for each in value)
+        if base not in (None, str, int, float, bytes):
+            return [self.of(each, depth) for each in value]
+        is_single = isinstance(value, Enum) or base is not None or self._classes.is_single(kind)
+        description = Describer(self._classes, {}).attribute(value) if is_single else {}
+        return [description.get(key) for key in _CONTENTS] if type(description) is dict else []
