@@ -116,3 +116,39 @@ def test_summary_names_a_typo_once_and_fails_no_test(user: UserPytest) -> None:
         """  Stock.put raised AttributeError("'Stock' object has no attribute 'itmes'"). """
         "If that is intended, declare it with raises=",
     ]
+
+
+SHARED_ROWS = """
+import raftfast
+
+
+class Plans(raftfast.State):
+    needs: list[str]
+    steps: raftfast.LargeDict[int, tuple[int, list[str]]]
+
+    @raftfast.command
+    def start(self, number: int) -> None:
+        self.steps[number] = number, self.needs
+
+
+def test_plans(FIXTURE):
+    BODY
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fixture", "body"),
+    [
+        ("raft_sim", "raft_sim(3, state=Plans).run(1.0)"),
+        ("raft_cluster", "raft_cluster(1, state=Plans).nodes[0].state.start(1)"),
+    ],
+)
+def test_summary_names_the_first_row_that_stays_an_object(user: UserPytest, fixture: str, body: str) -> None:
+    user.write("test_it.py", SHARED_ROWS.replace("FIXTURE", fixture).replace("BODY", body))
+    done = user.run("-q", "-W", "error")
+    assert (done.outcomes, done.code) == ({"passed": 1}, 0), done.stdout + done.stderr
+    test, text = done.stdout.partition("raftfast: probable mistakes in a state")[2].splitlines()[1:-1]
+    assert test == "test_it.py::test_plans"
+    assert text.startswith("  a value of Plans.steps stays an object")
+    assert "in another place too at steps[...][...]; store a deep copy" in text

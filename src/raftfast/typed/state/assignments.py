@@ -179,15 +179,15 @@ def _with_members(outline: walk.Outline, value: Any, found: walk.Walk) -> Any:
         key = _key_of(each).shape
         if any(map(has_enum, (key, *shapes_inside(key)))):
             paths.append(path)
-    return _converted(outline, value, paths) if paths else value
+    return converted(outline, value, paths) if paths else value
 
 
 def _key_of(outline: walk.Outline) -> Any:
     return outline.key if outline.kind == Kind.DICT else outline.item
 
 
-def _converted(outline: Any, value: Any, paths: list[Path]) -> Any:
-    """Each path leads to a single value, or to a dict or set with such values in its keys."""
+def converted(outline: Any, value: Any, paths: list[Path]) -> Any:
+    """Gives some single values in a valid value the types of their hints. A path to a dict or set means its keys."""
     outline = alternative_for(outline, value)
     if outline.kind <= Kind.CLOSED:
         return codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
@@ -201,7 +201,7 @@ def _converted(outline: Any, value: Any, paths: list[Path]) -> Any:
     new = {}
     for step, rest in inside.items():
         key = keys[step[0]] if type(step) is tuple else step
-        new[key] = _converted(part_of(outline, value, key), parts[key], rest)
+        new[key] = converted(part_of(outline, value, key), parts[key], rest)
     if outline.kind == Kind.RECORD:
         return outline.shape.adapter.fill(shallow_copy(value) if is_plain_value(type(value)) else value, parts | new)
     if isinstance(value, tuple):

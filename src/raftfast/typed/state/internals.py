@@ -86,7 +86,7 @@ class StateInternals(dispatch.Executor):
         self.plan = plan
         self.made_with = made_with
         self.assignments = Assignments(plan)
-        self.kept_rows = KeptRows(plan)
+        self.kept_rows = KeptRows(plan, self.forms)
         self.stand_in: Any = None
         """The copy on which a `restore` of the user runs. It is kept, because the class may have a finalizer."""
         self.submit_command: Submit | None = None
