@@ -26,6 +26,12 @@ A *linked* tree has the record itself in place of the last two, so it may contai
 NO_VALUE = {"": None}
 """The default of a `NotRequired` key in a tree."""
 
+UNNAMED = "."
+"""Begins the only name of a union that stands for a single type, whose values are stored without that name.
+
+Only `class_names` makes such a tree, and nobody stores it. `paired` takes the mark for a module, and so ignores it.
+"""
+
 _MAX_RESULTS = 128
 """Number of comparisons that are kept. Members repeat them during an update, and a tree may have hundreds of records.
 
