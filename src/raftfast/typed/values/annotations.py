@@ -58,11 +58,17 @@ def method_hints(method: Callable[..., Any], names: list[str], place: str) -> di
         raise UndefinedHint(place, error) from None
 
 
+def class_variables(kind: type) -> set[str]:
+    """Returns the names that have the hint `ClassVar`. It evaluates no hint."""
+    declared = {name: hint for base in kind.__mro__[::-1] for name, hint in own_annotations(base).items()}
+    return {name for name, hint in declared.items() if _CLASS_VAR.match(str(hint))}
+
+
 def class_hints(kind: type) -> dict[str, Any]:
     """Returns all hints of a class. The type inside a `ClassVar` need not be defined. Raises UndefinedHint."""
-    declared = {name: hint for base in kind.__mro__[::-1] for name, hint in own_annotations(base).items()}
-    fields = [name for name, hint in declared.items() if not _CLASS_VAR.match(str(hint))]
-    return dict.fromkeys(declared, ClassVar[Any]) | hints_of(kind, fields, ())
+    declared = {name: ClassVar[Any] for base in kind.__mro__[::-1] for name in own_annotations(base)}
+    variables = class_variables(kind)
+    return declared | hints_of(kind, [name for name in declared if name not in variables], ())
 
 
 def hints_of(kind: Any, fields: Iterable[str], others: tuple[type, ...], *, extras: bool = False) -> dict[str, Any]:

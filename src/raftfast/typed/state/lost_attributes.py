@@ -1,0 +1,43 @@
+"""Refuses a class of records whose own code keeps data in an attribute that no snapshot has."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterable
+
+from raftfast.typed.values.attribute_writes import Way, Write
+from raftfast.typed.values.classes import Classes
+from raftfast.typed.values.describing import BASES
+from raftfast.typed.values.records import RecordShape
+from raftfast.typed.values.undeclared import ClassCode, code_of
+
+
+def check_attributes(records: Iterable[RecordShape], classes: Classes) -> None:
+    """Raises TypeError for the first such attribute. `classes` are those whose values a snapshot can describe."""
+    for record in records:
+        kind = record.kind
+        if record.adapter.is_dict:
+            continue
+        code = code_of(kind, frozenset(record.adapter.names))
+        for method, write in code.changes():
+            if _is_dropped(kind, code, write, classes):
+                # A model of pydantic refuses an assignment to a `ClassVar`.
+                is_model = hasattr(kind, "__private_attributes__")
+                mark = 'put "cache" into its name' if is_model else f"declare `{write.name}: ClassVar`"
+                raise TypeError(
+                    f"{kind.__name__}.{write.name} is no field, so a restart would lose what "
+                    f"`{ast.unparse(write.node):.100}` stores there ({method.function.__code__.co_filename}, line "
+                    f"{write.node.lineno}). Make it a field of a supported type, with a default. If it is no data, "
+                    f"{mark}; see docs/reference/state.md#refused-classes"
+                )
+
+
+def _is_dropped(kind: type, code: ClassCode, write: Write, classes: Classes) -> bool:
+    if write.name.startswith("_") and write.name not in getattr(kind, "__private_attributes__", ()):
+        return True
+    if code.varies(write.name):
+        return True
+    made = code.made(write.name)
+    if made is None or write.way is Way.ASSIGN:
+        return False
+    return not (issubclass(made, tuple(BASES.values())) or classes.is_single(made) or classes.record_of(made))
