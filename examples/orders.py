@@ -1,4 +1,4 @@
-"""A web service with its orders in a `LargeDict`: pages, a search by customer, expiry and an export.
+"""A web service with its orders in a `LargeDict` with two indexes: pages, a search by customer, expiry and an export.
 
 pip install fastapi uvicorn raftfast
 RAFTFAST_DIR=orders-1 uvicorn orders:app --port 8001          # web_service.py shows how to start three processes
@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
-from fastapi import FastAPI
+from fastapi import FastAPI, HTTPException
 from fastapi.responses import StreamingResponse
 from pydantic import BaseModel
 
@@ -27,29 +27,31 @@ class Order(BaseModel):
     placed: datetime
 
 
+class Page(BaseModel):
+    orders: list[Order]
+    after: str | None
+    """Pass it as `after` to get the next page. It is None on the last one."""
+
+
 class Shop(raftfast.State):
     orders: raftfast.LargeDict[int, Order]
-    # The index holds only numbers, because each change decodes and stores the whole list of a customer.
-    by_customer: raftfast.LargeDict[str, list[int]]
     next_number: int = 1
+    by_time = raftfast.Index[int, Order]("orders", "placed")
+    by_customer = raftfast.Index[int, Order]("orders", "customer", "placed")
 
     @raftfast.command
     def place(self, customer: str, total: Decimal, now: datetime) -> Order:
         order = Order(number=self.next_number, customer=customer, total=total, placed=now)
         self.next_number += 1
         self.orders[order.number] = order
-        self.by_customer.setdefault(customer, []).append(order.number)
         return order
 
     @raftfast.command
-    def drop(self, numbers: list[int]) -> None:
+    def drop_before(self, deadline: datetime, limit: int) -> int:
+        numbers = self.by_time.keys(lt=deadline, limit=limit)
         for number in numbers:
-            order = self.orders.pop(number, None)
-            if order is None:  # another call has dropped it meanwhile
-                continue
-            self.by_customer[order.customer].remove(number)
-            if not self.by_customer[order.customer]:
-                del self.by_customer[order.customer]
+            del self.orders[number]
+        return len(numbers)
 
 
 node = raftfast.Node.from_env(state=Shop())
@@ -61,20 +63,24 @@ async def place(customer: str, total: Decimal) -> Order:
     return await node.state.place(customer, total, datetime.now(UTC))
 
 
+def newest(index: raftfast.Index[int, Order], *equal: str, after: str | None) -> Page:
+    try:
+        rows, cursor = index.page(*equal, reverse=True, after=after, limit=PAGE_SIZE)
+    except ValueError as error:  # the cursor comes from the client
+        raise HTTPException(400, str(error)) from None
+    return Page(orders=[order for _, order in rows], after=cursor)
+
+
 @app.get("/orders")
-async def page(before: int | None = None) -> list[Order]:
-    """Returns the newest orders. For the next page, pass the last number as `before`."""
-    if before is None or before > node.state.next_number:
-        before = node.state.next_number
-    numbers = reversed(range(before - PAGE_SIZE, before))
-    return [node.state.orders[number] for number in numbers if number in node.state.orders]
+async def page(after: str | None = None) -> Page:
+    """Returns the newest orders."""
+    return newest(node.state.by_time, after=after)
 
 
 @app.get("/customers/{customer}/orders")
-async def search(customer: str) -> list[Order]:
-    """Returns the newest orders of a customer. The index saves a loop over all orders."""
-    numbers = node.state.by_customer.get(customer, [])
-    return [node.state.orders[number] for number in reversed(numbers[-PAGE_SIZE:])]
+async def search(customer: str, after: str | None = None) -> Page:
+    """Returns the newest orders of a customer."""
+    return newest(node.state.by_customer, customer, after=after)
 
 
 @app.get("/export")
@@ -95,12 +101,7 @@ async def export() -> StreamingResponse:
 
 @node.every(3600)
 async def expire() -> None:
-    """Finds the old orders outside a command, and drops them in batches."""
+    """Drops the old orders in batches, so that no command takes long."""
     deadline = datetime.now(UTC) - KEPT_FOR
-    numbers = []
-    async for order in node.state.orders.values():
-        if order.placed >= deadline:  # as in a dict, the oldest items come first
-            break
-        numbers.append(order.number)
-    for start in range(0, len(numbers), BATCH_SIZE):
-        await node.state.drop(numbers[start : start + BATCH_SIZE])
+    while await node.state.drop_before(deadline, BATCH_SIZE):
+        pass

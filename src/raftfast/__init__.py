@@ -57,6 +57,7 @@ from .typed.containers.queues.queues import FailedJob, Job, SharedQueue
 from .typed.containers.sets import SharedSet
 from .typed.containers.transactions import Transaction, TransactionDict
 from .typed.large_dict.mapping import LargeDict
+from .typed.large_dict.ordered.queries import Index
 from .typed.state.state import State, command
 from .typed.values.encoding import store_as
 from .version import VERSION
@@ -98,6 +99,7 @@ __all__ = [
     "Expired",
     "FailedJob",
     "Forgotten",
+    "Index",
     "InvariantViolation",
     "Job",
     "LargeDict",

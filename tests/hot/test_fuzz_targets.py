@@ -14,7 +14,7 @@ import pytest
 from twins import IMPLEMENTATIONS
 
 pytestmark = pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
-MODULES = ("batch", "codec", "wire", "log", "nodesconf", "dispatch", "details")
+MODULES = ("batch", "codec", "wire", "log", "nodesconf", "dispatch", "details", "cursors", "entries")
 SEED = 20_261_124
 
 

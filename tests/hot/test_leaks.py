@@ -45,7 +45,17 @@ def _leaks(found: dict[str, Any]) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "least"),
-    [("batch", 9), ("codec", 6), ("wire", 14), ("log", 20), ("nodesconf", 15), ("disk", 5), ("rows", 7), ("walk", 7)],
+    [
+        ("batch", 9),
+        ("codec", 6),
+        ("wire", 14),
+        ("log", 20),
+        ("nodesconf", 15),
+        ("disk", 5),
+        ("rows", 7),
+        ("entries", 4),
+        ("walk", 7),
+    ],
 )
 def test_compiled_module_leaks_no_memory(module: str, least: int) -> None:
     measured = _measured(module)

@@ -15,6 +15,7 @@ from raftfast.statemachine import StateMachine
 
 from .router import OWN, Router
 from .spare import spare_maker
+from .state.enum_orders import enum_orders, reordered
 from .state.source import BODY, Files, Reach, Search, digest_of
 from .state.state import Command, State
 
@@ -22,7 +23,7 @@ _T = TypeVar("_T")
 
 _Keys = Callable[[], Sequence[bytes]]
 
-_SOURCE, _CONSTANTS, _KEY = "its source", "its constants", "its key"
+_SOURCE, _CONSTANTS, _KEY, _ORDERS = "its source", "its constants", "its key", "its orders"
 """The entries in the record of a method. Each has a blank, so that raftfast 0.18 takes none for a function's name."""
 
 
@@ -35,9 +36,13 @@ class _Method(NamedTuple):
     """The values of its constants in this process. They may be secrets, so no digest of them may leave the member."""
     first_form: dict[str, set[int]]
     """`Digests.first_form`."""
+    orders: dict[str, list[str]]
+    """Its `enum_orders`."""
 
     def record(self, key: bytes) -> dict[str, Any]:
         found: dict[str, Any] = {_SOURCE: self.source}
+        if self.orders:
+            found[_ORDERS] = self.orders
         if self.constants:
             found |= {_KEY: _keyed(key, ""), _CONSTANTS: self._keyed_constants(key)}
         # After a rollback, raftfast 0.18 notices a changed command by this entry.
@@ -53,7 +58,7 @@ class _Method(NamedTuple):
         if _SOURCE not in record:  # raftfast 0.18 has written it
             now = self.first_form | {name: set(map(digest_of, texts)) for name, texts in self.constants.items()}
             return [name for name in record.keys() & now.keys() if record[name] not in now[name]]
-        changes = _differing(record[_SOURCE], self.source)
+        changes = _differing(record[_SOURCE], self.source) + reordered(record.get(_ORDERS, {}), self.orders)
         for key in (*keys, b""):
             if record.get(_KEY) == _keyed(key, ""):
                 changes += _differing(record[_CONSTANTS], self._keyed_constants(key))
@@ -100,7 +105,8 @@ def _read(state: State) -> _Commands:
     for name, command in commands.items():
         for version, (function, _) in command.sources.items():
             digests, (local_use, constants) = reach.digests_of(function), search.findings_in(function)
-            found.methods[name][version] = _Method(digests.source, constants, digests.first_form)
+            orders = enum_orders(state, digests.source)
+            found.methods[name][version] = _Method(digests.source, constants, digests.first_form, orders)
             if local_use and not (version or command.is_vouched_for):
                 found.refusals[name] = (
                     f"{plan.name}.{name} uses {local_use}, which differs between members and in a replay: pass the "

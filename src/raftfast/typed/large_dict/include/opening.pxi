@@ -38,6 +38,8 @@ cdef class Opening:
         try:
             for name in names:
                 rows = <Rows?>fields[name]._pages
+                if rows.indexes is not None:
+                    rows.indexes.let_go()
                 is_due = is_due or (self.runs % REVIEW_RUNS == 0 and len(rows.kept_pages) != 0)
                 is_in_doubt = is_in_doubt or Rows.is_in_doubt(rows)
             if is_due or is_in_doubt:

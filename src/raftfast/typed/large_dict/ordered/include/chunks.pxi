@@ -1,0 +1,249 @@
+# Keeps the entries of one index in order, a part of entries_c.pyx.
+#
+# The entries lie in *chunks*, and are no objects. A chunk has a piece, and is changed in place unless the result of
+# `pieces` still refers to it. No entry of a chunk is below its *bound*, or above that of the next chunk.
+#
+# Ownership. A chunk owns its data, and a `SortedEntries` owns its counts.
+#
+# Foreign code. No method runs any while it works, or creates a container that could start the collector. So each is
+# atomic for other threads.
+#
+# Overflow. A chunk is empty or ends with a zero byte, so each search in it ends. There is always one chunk, and a bound
+# and a count for each. A dict has at most two billion keys, so the sums of counts fit 32 bits.
+#
+# Failure. A MemoryError leaves an entry added or missing, and all others as they were.
+
+cdef enum:
+    MAX_CHUNK_BYTES = CHUNK_BYTES * 3 // 2
+    MIN_CHUNK_BYTES = CHUNK_BYTES // 4
+    ROOM_STEP = 128
+    SUMMED_COUNTS = 64
+
+
+cdef inline uint32_t count_entries(const char* data, Py_ssize_t size) noexcept:
+    cdef Py_ssize_t block, at
+    cdef uint32_t count = 0
+    cdef uint8_t some  # a narrow counter lets the compiler test 16 bytes at once
+    for block in range(0, size, 240):
+        some = 0
+        for at in range(block, min(block + 240, size)):
+            some += data[at] == 0
+        count += some
+    return count
+
+
+@cython.final
+@cython.internal
+cdef class Chunk:
+    cdef char* data
+    cdef Py_ssize_t size, room
+
+    def __dealloc__(self):
+        PyMem_RawFree(self.data)
+
+    cdef int set_room(self, Py_ssize_t size) except -1:
+        """Leaves at least one byte more than `size`, so that the data are never NULL."""
+        cdef Py_ssize_t room = (size // ROOM_STEP + 1) * ROOM_STEP
+        cdef void* data = PyMem_RawRealloc(self.data, room)
+        if data == NULL:
+            raise MemoryError
+        self.data, self.room = <char*>data, room
+        return 0
+
+    cdef int insert(self, Py_ssize_t offset, const char* data, Py_ssize_t size) except -1:
+        if self.size + size >= self.room:
+            self.set_room(self.size + size)
+        memmove(self.data + offset + size, self.data + offset, self.size - offset)
+        memcpy(self.data + offset, data, size)
+        self.size += size
+        return 0
+
+    cdef int cut(self, Py_ssize_t offset, Py_ssize_t size) except -1:
+        """Removes bytes, even if it raises."""
+        memmove(self.data + offset, self.data + offset + size, self.size - offset - size)
+        self.size -= size
+        return self.set_room(self.size + ROOM_STEP) if self.room > self.size + 4 * ROOM_STEP else 0
+
+    cdef inline Py_ssize_t start_of(self, Py_ssize_t offset) noexcept:
+        """Returns the offset of the entry that has a byte."""
+        cdef const char* found = <const char*>memrchr(self.data, 0, offset)
+        return 0 if found == NULL else found + 1 - self.data
+
+    cdef inline Py_ssize_t next_after(self, Py_ssize_t offset) noexcept:
+        return offset + strlen(self.data + offset) + 1
+
+    cdef Py_ssize_t seek(self, const char* bound) noexcept:
+        """Returns the offset of the first entry that is not below a bound, or the size."""
+        cdef Py_ssize_t start, low = 0, high = self.size
+        for start in range(0, min(self.size, MAX_CHUNK_BYTES), 64):  # the misses of the cache then overlap
+            __builtin_prefetch(self.data + start)
+        while low < high:
+            start = self.start_of((low + high) // 2)
+            if strcmp(self.data + start, bound) < 0:
+                low = self.next_after(start)
+            else:
+                high = start
+        return low
+
+    cdef Py_ssize_t offset_of(self, Py_ssize_t position) noexcept:
+        """Returns the offset behind so many entries, or the size."""
+        cdef Py_ssize_t offset = 0
+        while position > 0 and offset < self.size:
+            offset, position = self.next_after(offset), position - 1
+        return offset
+
+
+cdef Chunk chunk_of(const char* data, Py_ssize_t size):
+    cdef Chunk chunk = Chunk.__new__(Chunk)
+    chunk.insert(0, data, size)
+    return chunk
+
+
+def _pieces_of(list chunks, Py_ssize_t skipped, Py_ssize_t taken):
+    """Skips entries of the first chunk, and takes only some of the last one."""
+    cdef Chunk chunk
+    cdef Py_ssize_t at, start, end
+    for at in range(len(chunks)):
+        chunk, chunks[at] = <Chunk?>chunks[at], None  # a command need not copy the chunks that have been read
+        start = chunk.offset_of(skipped) if at == 0 else 0
+        end = chunk.offset_of(taken) if at == len(chunks) - 1 else chunk.size
+        if start < end:
+            yield chunk.data[start:end]
+
+
+@cython.final
+@cython.no_gc
+cdef class SortedEntries:
+    cdef list chunks, bounds
+    cdef uint32_t* counts
+    cdef Py_ssize_t room
+
+    def __cinit__(self):
+        self.chunks, self.bounds = [], []
+        self.add_chunk(0, b"", 0)
+
+    def __dealloc__(self):
+        PyMem_RawFree(self.counts)
+
+    cdef inline Chunk chunk(self, Py_ssize_t at):
+        return <Chunk>PyList_GET_ITEM(self.chunks, at)
+
+    cdef Chunk own_chunk(self, Py_ssize_t at):
+        """Returns a chunk that no reader has. The caller must have no reference to it yet."""
+        if Py_REFCNT(PyList_GET_ITEM(self.chunks, at)) > 1:
+            self.chunks[at] = chunk_of(self.chunk(at).data, self.chunk(at).size)
+        return self.chunk(at)
+
+    cdef int add_chunk(self, Py_ssize_t at, const char* data, Py_ssize_t size) except -1:
+        """The first entry becomes the bound. The data must end with a zero byte, or be the empty C string."""
+        cdef Py_ssize_t length = len(self.chunks)
+        cdef void* counts
+        if length == self.room:
+            if (counts := PyMem_RawRealloc(self.counts, (2 * length + 1) * sizeof(uint32_t))) == NULL:
+                raise MemoryError
+            self.counts, self.room = <uint32_t*>counts, 2 * length + 1
+        self.bounds.insert(at, <bytes>data)
+        try:
+            self.chunks.insert(at, chunk_of(data, size))
+        except MemoryError:
+            del self.bounds[at]
+            raise
+        memmove(self.counts + at + 1, self.counts + at, (length - at) * sizeof(uint32_t))
+        self.counts[at] = count_entries(data, size)
+        return 0
+
+    cdef Py_ssize_t find(self, const char* bound) noexcept:
+        """Returns the last chunk whose bound is below this one, or the first chunk."""
+        cdef Py_ssize_t middle, low = 1, high = len(self.bounds)
+        while low < high:
+            middle = (low + high) // 2
+            if strcmp(PyBytes_AS_STRING(<object>PyList_GET_ITEM(self.bounds, middle)), bound) < 0:
+                low = middle + 1
+            else:
+                high = middle
+        return low - 1
+
+    cdef int split(self, Py_ssize_t at) except -1:
+        cdef Chunk chunk = self.own_chunk(at)
+        cdef Py_ssize_t middle = chunk.start_of(chunk.size // 2) or chunk.next_after(0)
+        if middle < chunk.size:
+            self.add_chunk(at + 1, chunk.data + middle, chunk.size - middle)
+            self.counts[at] -= self.counts[at + 1]
+            chunk.cut(middle, chunk.size - middle)
+        return 0
+
+    cdef int merge(self, Py_ssize_t at) except -1:
+        """Joins a chunk to the one in front of it, if one is empty or both fit into one."""
+        cdef Py_ssize_t before = self.chunk(at - 1).size, size = self.chunk(at).size
+        if before and size and before + size > MAX_CHUNK_BYTES:
+            return 0
+        self.own_chunk(at - 1).insert(before, self.chunk(at).data, size)
+        self.counts[at - 1] += self.counts[at]
+        memmove(self.counts + at, self.counts + at + 1, (len(self.chunks) - at - 1) * sizeof(uint32_t))
+        del self.bounds[at], self.chunks[at]
+        return 0
+
+    cdef Py_ssize_t locate(self, Py_ssize_t at, Py_ssize_t* position) noexcept:
+        """Goes on from a chunk to the one that has a position, or to the last one. Makes the position relative."""
+        cdef Py_ssize_t each, last = len(self.chunks) - 1
+        cdef uint32_t some
+        while at + SUMMED_COUNTS <= last:
+            some = 0
+            for each in range(at, at + SUMMED_COUNTS):
+                some += self.counts[each]
+            if some > position[0]:
+                break
+            at, position[0] = at + SUMMED_COUNTS, position[0] - some
+        while at < last and self.counts[at] <= position[0]:
+            at, position[0] = at + 1, position[0] - self.counts[at]
+        return at
+
+    def append(self, bytes piece not None):
+        if not piece.endswith(b"\0"):
+            raise ValueError("a piece must end with a zero byte")
+        self.add_chunk(len(self.chunks), piece, len(piece))
+        if not self.counts[0]:
+            self.merge(1)
+
+    def add(self, bytes entry not None):
+        cdef Py_ssize_t at = self.find(entry)
+        cdef Chunk chunk = self.own_chunk(at)
+        chunk.insert(chunk.seek(entry), entry, strlen(entry) + 1)
+        self.counts[at] += 1
+        if chunk.size > MAX_CHUNK_BYTES:
+            chunk = None
+            self.split(at)
+
+    def discard(self, bytes entry not None):
+        cdef Py_ssize_t offset, at = self.find(entry)
+        while (offset := self.chunk(at).seek(entry)) == self.chunk(at).size:  # it may be the bound of a later chunk
+            if (at := at + 1) == len(self.chunks):
+                return False
+        if strcmp(self.chunk(at).data + offset, entry):
+            return False
+        cdef Chunk chunk = self.own_chunk(at)
+        self.counts[at] -= 1
+        chunk.cut(offset, strlen(entry) + 1)
+        if chunk.size < MIN_CHUNK_BYTES and len(self.chunks) > 1:
+            chunk = None
+            self.merge(max(at, 1))
+        return True
+
+    def rank(self, bytes bound not None):
+        cdef Py_ssize_t each, at = self.find(bound)
+        cdef Chunk chunk = self.chunk(at)
+        cdef uint32_t found = count_entries(chunk.data, chunk.seek(bound))
+        for each in range(at):
+            found += self.counts[each]
+        return found
+
+    def pieces(self, Py_ssize_t start, Py_ssize_t stop):
+        cdef list chunks = []  # first, because it may start the collector
+        cdef Py_ssize_t at, first, end = 0
+        if 0 <= start < stop:
+            end = stop - start - 1
+            first = self.locate(0, &start)
+            end += start
+            for at in range(first, self.locate(first, &end) + 1):
+                chunks.append(self.chunk(at))
+        return _pieces_of(chunks, start, end + 1)

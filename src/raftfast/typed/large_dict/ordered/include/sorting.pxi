@@ -1,0 +1,175 @@
+# Collects entries and sorts them, a part of entries_c.pyx.
+#
+# Ownership. An `Output` owns its data and its items. The items point into the data, which no longer move then. Only
+# one thread uses an `Output`, so it may do so without the GIL.
+#
+# Overflow. `reserve` leaves room for one word behind the last entry, because `load_words` reads whole words. It reads
+# at a greater depth only if an entry has not ended before. The counters of `sort` have 32 bits, and a dict has fewer
+# keys than that.
+
+cdef enum:
+    WORD_BYTES = 8
+    FEW_ITEMS = 32
+    PREFETCHED_ITEMS = 16
+    MAX_BYTES_WITH_GIL = 100_000  # getting the GIL back from a busy thread takes 5 ms
+
+cdef uint64_t LOW_BITS = 0x7F7F7F7F7F7F7F7F
+
+
+cdef struct Item:
+    uint64_t word  # bytes of the entry from the depth at which it is being sorted, with zeros behind its end
+    Text entry
+
+
+cdef inline uint64_t word_at(Text text) noexcept nogil:
+    cdef uint64_t word = 0
+    cdef int each
+    for each in range(WORD_BYTES):
+        word = word << 8 | text[each]
+    cdef uint64_t zeros = ~(((word & LOW_BITS) + LOW_BITS) | word | LOW_BITS)  # the high bit of each zero byte
+    return word & ~(~<uint64_t>0 >> __builtin_clzll(zeros)) if zeros else word
+
+
+cdef void load_words(Item* items, Py_ssize_t count, Py_ssize_t depth) noexcept nogil:
+    cdef Py_ssize_t at
+    for at in range(min(count, PREFETCHED_ITEMS)):
+        __builtin_prefetch(items[at].entry + depth)
+    for at in range(count):
+        if at + PREFETCHED_ITEMS < count:
+            __builtin_prefetch(items[at + PREFETCHED_ITEMS].entry + depth)
+        items[at].word = word_at(items[at].entry + depth)
+
+
+cdef inline bint is_below(Item one, Item other, Py_ssize_t depth) noexcept nogil:
+    if one.word != other.word:
+        return one.word < other.word
+    return strcmp(<char*>one.entry + depth, <char*>other.entry + depth) < 0
+
+
+cdef void sort_few(Item* items, Py_ssize_t count, Py_ssize_t depth) noexcept nogil:
+    cdef Py_ssize_t at, to
+    cdef Item item
+    for at in range(1, count):
+        item, to = items[at], at
+        while to and is_below(item, items[to - 1], depth):
+            items[to] = items[to - 1]
+            to -= 1
+        items[to] = item
+
+
+cdef void sort(Item* items, Item* spare, Py_ssize_t count, Py_ssize_t depth) noexcept nogil:
+    """A radix sort of items whose first `depth` bytes are equal. It divides them by the first 8 bits that differ.
+
+    It calls itself for all groups but the largest, so the calls nest at most log2(count) deep.
+    """
+    cdef uint32_t ends[256]
+    cdef Py_ssize_t at, start, size, most, first
+    cdef uint64_t differing
+    cdef int shift, group
+    while count > 1:
+        differing = 0
+        for at in range(count):
+            differing |= items[at].word ^ items[0].word
+        if not differing:
+            if not items[0].word & 255:  # the entries have ended, and are equal
+                return
+            depth += WORD_BYTES
+            load_words(items, count, depth)
+            continue
+        if count <= FEW_ITEMS:
+            sort_few(items, count, depth)
+            return
+        shift = max(0, 56 - __builtin_clzll(differing))
+        memset(ends, 0, sizeof(ends))
+        for at in range(count):
+            ends[items[at].word >> shift & 255] += 1
+        start = most = first = 0
+        for group in range(256):
+            size, ends[group] = ends[group], start  # the group grows from here
+            if size > most:
+                most, first = size, start
+            start += size
+        for at in range(count):
+            group = items[at].word >> shift & 255
+            spare[ends[group]] = items[at]
+            ends[group] += 1
+        memcpy(items, spare, count * sizeof(Item))
+        start = 0
+        for group in range(256):
+            if ends[group] - start > 1 and start != first:
+                sort(items + start, spare, ends[group] - start, depth)
+            start = ends[group]
+        items, count = items + first, most
+
+
+@cython.final
+@cython.internal
+cdef class Output:
+    """Has entries in any order, each followed by a zero byte."""
+
+    cdef uint8_t* data
+    cdef Item* items
+    cdef Py_ssize_t size, room, count
+
+    def __dealloc__(self):
+        if self.room > MAX_BYTES_WITH_GIL:
+            with nogil:
+                self.free()
+        else:
+            self.free()
+
+    cdef inline void free(self) noexcept nogil:
+        PyMem_RawFree(self.data)
+        PyMem_RawFree(self.items)
+
+    cdef inline uint8_t* reserve(self, Py_ssize_t more) except NULL:
+        """Returns the end of the data, behind which so many bytes are free."""
+        cdef void* data
+        cdef Py_ssize_t needed = self.size + more + WORD_BYTES
+        if needed > self.room:
+            if (data := PyMem_RawRealloc(self.data, 2 * needed + 128)) == NULL:
+                raise MemoryError
+            self.data, self.room = <uint8_t*>data, 2 * needed + 128
+        return self.data + self.size
+
+    cdef bint put_in_order(self) noexcept nogil:
+        """Makes the items. Returns False if memory is lacking."""
+        cdef Py_ssize_t at
+        cdef Text entry = self.data
+        self.items = <Item*>PyMem_RawMalloc(self.count * sizeof(Item))
+        cdef Item* spare = <Item*>PyMem_RawMalloc(self.count * sizeof(Item))
+        cdef bint has_memory = self.items != NULL and spare != NULL
+        if has_memory:
+            for at in range(self.count):
+                self.items[at] = Item(word_at(entry), entry)
+                entry += strlen(<char*>entry) + 1
+            sort(self.items, spare, self.count, 0)
+        PyMem_RawFree(spare)
+        return has_memory
+
+    def pieces(self):
+        """Yields the entries in order. Call it only once."""
+        cdef Py_ssize_t at, each, start = 0, used = 0
+        cdef bint has_memory
+        cdef char* out
+        if self.size > MAX_BYTES_WITH_GIL:
+            with nogil:
+                has_memory = self.put_in_order()
+        else:
+            has_memory = self.put_in_order()
+        if not has_memory:
+            raise MemoryError
+        for at in range(self.count):
+            if at + PREFETCHED_ITEMS < self.count:
+                __builtin_prefetch(self.items[at + PREFETCHED_ITEMS].entry)
+                __builtin_prefetch(<void*>(<size_t>self.items[at + PREFETCHED_ITEMS].entry + 64))
+            self.items[at].word = strlen(<char*>self.items[at].entry) + 1  # the word is free now
+            used += self.items[at].word
+            if used >= CHUNK_BYTES or at == self.count - 1:
+                piece = PyBytes_FromStringAndSize(NULL, used)
+                out = PyBytes_AS_STRING(piece)
+                for each in range(start, at + 1):
+                    memcpy(out, self.items[each].entry, self.items[each].word)
+                    out += self.items[each].word
+                start, used = at + 1, 0
+                yield piece

@@ -1,0 +1,319 @@
+"""Keeps the indexes of one `LargeDict` equal to its rows.
+
+The entries of a text depend only on that text, so replacing a row needs only the old and the new one. An object can
+change unseen: a live value in its command, and a `Kept` in any command. So the entries of an object are *noted*, and
+each query first brings them up to date.
+
+Reference counts decide whether a value becomes a text. So the index refers to a kept value only through its `Kept`, and
+lets go of the live values before that decision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import count, groupby
+from typing import Any, TypeAlias, TypeVar
+
+from raftfast.errors import InvariantViolation
+from raftfast.typed.large_dict.pages import RowPages
+from raftfast.typed.large_dict.readers import Guard
+from raftfast.typed.large_dict.row_types import Kept, Row, RowFormat
+from raftfast.typed.values import codec
+from raftfast.typed.values.pieces import PIECE_BYTES
+
+from . import entries, parts
+from .layout import Layout
+from .watching import Watch
+
+MAX_COMPARISONS = 100_000
+"""Once the queries of a command have compared its stored records so often, a `Watch` takes these over."""
+
+RECENT_ROWS = 16
+"""The queries still compare so many of the last stored records."""
+
+_T = TypeVar("_T")
+_Pages: TypeAlias = RowPages[Any, Any]
+_Entries: TypeAlias = tuple[bytes, ...]
+_Seen: TypeAlias = dict[Any, tuple[Any, ...]]
+"""For each key a `Kept` with its value, followed by the cells from which its entries were made."""
+
+
+class _Note:
+    """What the indexes have for an object."""
+
+    __slots__ = ("ending", "placed")
+
+    def __init__(self, ending: bytes, placed: list[_Entries]) -> None:
+        self.ending = ending
+        self.placed = placed
+        """Its entries. There are several candidates if an error, such as that of a signal, has interrupted a query."""
+
+
+class Indexes:
+    """The indexes of one dict. `Rows` calls the methods for changes, and any thread may call `read`."""
+
+    def __init__(self, layout: Layout, pages: _Pages) -> None:
+        """Indexes a dict that has no live values, and that nobody reads yet."""
+        self.layout = layout
+        self.used: dict[Any, bool] = {}
+        """The live keys that `Rows` has given out or assigned since the last query, and whether it gave them out."""
+        self.odd_keys: dict[bytes, Any] = {}
+        """The keys that have no text, by the number that stands in its place."""
+        self._numbers = count()
+        self._live = pages.live
+        self._entries = layout.reader.entries
+        self._guard: Guard[Any] = Guard(layout.row_format)
+        self._is_held = False
+        self._version: object = object()
+        """Is replaced by each change. It is None while a reader needs the lock."""
+        self._notes: dict[Any, _Note] = {}
+        self._kept: _Seen = {}
+        self._are_kept_current = True
+        self._followed: set[Any] = set()
+        """The keys whose entries are those of their live value."""
+        self._compared: _Seen = {}
+        """Those of them that each query must compare."""
+        self._stored: list[Any] = []
+        """Those of them that the command had assigned when a query found them, oldest first."""
+        self._read: set[Any] = set()
+        """Those of them that the command has read since it assigned them."""
+        self._comparisons = 0
+        self._watch: Watch | None = None
+        self.sorted = [entries.SortedEntries() for _ in layout.orders]
+        pieces = layout.reader.sorted_pieces(_texts(pages))
+        for each in self.sorted:
+            for piece in pieces.pop(0):
+                each.append(piece)
+        for key in pages.kept_values():
+            self.changed(key, None, pages.row(key))
+
+    # ------------------------------------------------------------------ changes
+
+    def begin(self) -> None:
+        """Keeps readers out until `end`. Idempotent."""
+        if not self._is_held:
+            self._guard.begin_command(())
+            self._is_held = True
+            self._version = None
+
+    def end(self) -> None:
+        """Lets readers in again. Idempotent."""
+        if self._is_held:
+            self._is_held = self._are_kept_current = False
+            self._version = None if self._notes else object()
+            self._guard.end_command()
+
+    def let_go(self) -> None:
+        """Drops the references to the live values. `finish` must follow before the next query."""
+        if self._followed or self._watch:
+            self._compared, self._stored, self._read = {}, [], set()
+            watch, self._watch = self._watch, None
+            if watch is not None:
+                watch.close()
+        self._comparisons = 0
+
+    def finish(self, pages: _Pages) -> None:
+        """Ends a command whose live values were stored."""
+        try:
+            self.let_go()
+            while self._followed:  # these have kept their row, although a query may have seen other values
+                row = pages.row(key := self._followed.pop())
+                self.changed(key, row, row)
+            self.used.clear()
+        finally:
+            self.end()
+
+    def take_over_from(self, old: Indexes) -> None:
+        """Continues the command that has `old` open. Its readers get the lock afterwards, and then find this dict."""
+        old.let_go()
+        self._guard, self._version = old._guard, None
+        self._is_held, old._is_held = old._is_held, False
+
+    def changed(self, key: Any, old: Row[Any] | None, new: Row[Any] | None) -> None:
+        """Takes the rows of a key. One is false if the key is new, or deleted."""
+        if not new:
+            self.used.pop(key, None)
+        if isinstance(new, Kept) or (self._notes and key in self._notes):
+            self._in_lock(self._change_object, key, old, new)
+            return
+        before = self._entries(old) if isinstance(old, bytes) and old else ()
+        after = self._entries(new) if new else ()
+        if before != after:
+            self._in_lock(self._move, before, after)
+
+    def clear(self) -> None:
+        """Removes all entries."""
+        self._in_lock(self._clear)
+
+    def _in_lock(self, change: Callable[..., None], *args: object) -> None:
+        """A test without a node, and the work of an update, change rows outside commands."""
+        if self._is_held:
+            change(*args)
+            return
+        self.begin()
+        try:
+            change(*args)
+        finally:
+            self.end()
+
+    def _clear(self) -> None:
+        self.let_go()
+        self.sorted = [entries.SortedEntries() for _ in self.sorted]
+        for each in (self.used, self.odd_keys, self._notes, self._kept, self._followed):
+            each.clear()
+
+    def _move(self, before: _Entries, after: _Entries) -> None:
+        for at, each in enumerate(self.sorted):
+            if not (before and after and before[at] == after[at]):
+                if before and not each.discard(before[at]):
+                    raise InvariantViolation("an Index lacks a row of its LargeDict")
+                if after:
+                    each.add(after[at])
+
+    # ------------------------------------------------------------------ objects
+
+    def _change_object(self, key: Any, old: Row[Any] | None, new: Row[Any] | None) -> None:
+        self._followed.discard(key)
+        self._compared.pop(key, None)
+        if new and key in self._live:  # it was stored early, and may still change
+            self.used[key] = True
+        if isinstance(new, Kept):
+            self._kept[key] = self._follow(key, new, old)
+            return
+        self._kept.pop(key, None)
+        note = self._notes.pop(key)
+        self.odd_keys.pop(note.ending.rpartition(parts.END)[2], None)
+        self._place(note, self._entries(new) if new else ())
+
+    def _follow(self, key: Any, holder: Kept[Any], row: Row[Any] | None) -> tuple[Any, ...]:
+        """Gives a key the entries of an object, and returns an item for `_Seen`. `row` is what it has had so far."""
+        note = self._notes.get(key)
+        if note is None:
+            note = self._notes[key] = self._new_note(key, holder.head, row if isinstance(row, bytes) else b"")
+        cells = self.layout.cells_of(holder.value)
+        self._place(note, self.layout.entries_of(holder.value, cells, note.ending))
+        return holder, *cells
+
+    def _new_note(self, key: Any, head: bytes, row: bytes) -> _Note:
+        """Equal keys can sort differently, such as two times in a repeated hour. So the stored one counts."""
+        text = row[: codec.cut(row, 0, len(row), 0)] if row else head[:-1] or _text_of(key, self.layout.row_format)
+        placed = [self._entries(row)] if row else []
+        if text:
+            return _Note(self.layout.ending_of(text), placed)
+        number = b"#%020d" % next(self._numbers)  # keys with the same parts get the order of the dict
+        self.odd_keys[number] = key
+        return _Note(self.layout.parts_of_key(key) + number, placed)
+
+    def _place(self, note: _Note, new: _Entries) -> None:
+        earlier = note.placed
+        if earlier != [new]:
+            note.placed = [*earlier, new]
+            for old in earlier:
+                for each, entry in zip(self.sorted, old, strict=False):
+                    each.discard(entry)
+            self._move((), new)
+            note.placed = [new]
+
+    def _refresh(self, pages: _Pages) -> None:
+        """Gives each kept row, and each live value of the caller, its present entries."""
+        if pages.is_open():
+            self._follow_used(pages)
+            self._follow_changes(self._compared)
+            self._watch_stored()
+        elif self._are_kept_current:
+            return
+        self._follow_changes(self._kept)
+        self._are_kept_current = True
+
+    def _follow_changes(self, seen: _Seen) -> None:
+        for key in entries.differing(seen, self.layout.names) if seen else ():
+            holder, *cells = seen[key]
+            seen[key] = holder, *(object() for _ in cells)  # after an error, the next query tries again
+            seen[key] = self._follow(key, holder, None)
+
+    def _follow_used(self, pages: _Pages) -> None:
+        for key, is_read in list(self.used.items()):
+            if key in self._live:  # a `Watch` also reports deleted rows
+                holder = Kept(b"", self._live[key])
+                self._followed.add(key)
+                self._kept.pop(key, None)
+                self._compared[key] = self._follow(key, holder, pages.row(key))
+                if not self.layout.can_change(holder.value):
+                    del self._compared[key]
+                elif is_read:
+                    self._read.add(key)
+                elif self._is_held:
+                    self._read.discard(key)
+                    self._stored.append(key)
+        self.used.clear()
+
+    def _watch_stored(self) -> None:
+        self._comparisons += len(self._stored)
+        if self._comparisons > MAX_COMPARISONS and len(self._stored) > 2 * RECENT_ROWS:
+            self._watch = self._watch or Watch(self.layout.records, self.layout.names, self.used)
+            for key in self._stored[:-RECENT_ROWS]:
+                if key in self._compared and key not in self._read and self._watch.add(key, self._live[key]):
+                    del self._compared[key]
+            del self._stored[:-RECENT_ROWS]
+
+    # ------------------------------------------------------------------ queries
+
+    def entry_of(self, pages: _Pages, key: Any, number: int) -> bytes:
+        """Returns the entry of a key in one index, or nothing. Only a query of `read` may call it."""
+        if self._notes and key in self._notes:
+            return self._notes[key].placed[0][number]
+        row = pages.row(key)
+        return self._entries(row)[number] if isinstance(row, bytes) and row else b""
+
+    def kept_between(self, number: int, first: bytes, last: bytes) -> Iterator[tuple[Any, Any]]:
+        """Yields the keys and values of the kept rows from one entry to another. Only a query of `read` may call it."""
+        for key, (row, *_) in self._kept.items():
+            if first <= self._notes[key].placed[0][number] <= last:
+                yield key, row.value
+
+
+def read(fields: dict[str, Any], name: str, query: Callable[..., _T], *args: object) -> _T:
+    """Calls a query with the pages of a field at one moment, and with `args`. It may call it more than once.
+
+    The query must be quick, because commands may have to wait for it. Raises TimedOut if a command runs for too long.
+    """
+    pages = fields[name]._pages
+    indexes: Indexes = pages.indexes
+    version = indexes._version
+    if version is not None and not pages.is_detached:
+        try:
+            result = query(pages, *args)
+        except Exception:
+            if version is indexes._version:  # otherwise, a command may have caused the error
+                raise
+        else:
+            if version is indexes._version:
+                return result
+    while True:
+        with (guard := indexes._guard):
+            pages = fields[name]._pages  # a command may have assigned to the field
+            indexes = pages.indexes
+            if indexes._guard is guard:  # a restore brings its own
+                indexes._refresh(pages)
+                return query(pages, *args)
+
+
+def _text_of(key: object, row_format: RowFormat) -> bytes:
+    """Returns the text that `Rows` will give a new key, or nothing if it has a wrong type."""
+    try:
+        return row_format.keys.encode(key, row_format.depth)
+    except (MemoryError, RecursionError):
+        raise
+    except Exception:  # a snapshot stores it with its real types, or reports it
+        return b""
+
+
+def _texts(pages: _Pages) -> Iterator[bytes]:
+    """Yields the rows that are texts, with a zero byte between those of one item."""
+    moment = pages.moment
+    for has_kept, numbers in groupby(pages.numbers(moment), pages.kept_pages.__contains__):
+        if has_kept:
+            yield from (row for each in numbers for row in pages.read_page(moment, each)[1] if isinstance(row, bytes))
+        else:
+            for text in pages.read_texts(moment, list(numbers), PIECE_BYTES, b"\0"):  # noqa: UP028
+                yield text  # `yield from` between two compiled functions would let no other thread have the GIL
