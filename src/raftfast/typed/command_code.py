@@ -16,7 +16,7 @@ from raftfast.statemachine import StateMachine
 from .router import OWN, Router
 from .spare import spare_maker
 from .state.enum_orders import enum_orders, reordered
-from .state.source import BODY, Files, Reach, Search, digest_of
+from .state.source import BODY, Files, Reach, Search, digest_of, modules_of, recipes_of
 from .state.state import Command, State
 
 _T = TypeVar("_T")
@@ -113,6 +113,10 @@ def _read(state: State) -> _Commands:
                     "value as an argument, keep the counter in a field, or sort the set. If it can reach neither the "
                     "state nor the result, use @command(deterministic=True)"
                 )
+    for source, scope in reach.functions.items():
+        with files.attempt("the classes that a command makes"):
+            plan.late_classes.modules.update(modules_of(source, scope))
+            plan.late_classes.recipes += recipes_of(source, scope)
     reach.close()
     return found
 

@@ -17,11 +17,49 @@ from strict import StrictSimulation
 from written_releases import Releases
 
 SHOP = """
-import datetime, logging, os, random, secrets, time, uuid, raftfast
+import datetime, itertools, logging, os, random, secrets, time, uuid, raftfast
 from dataclasses import dataclass, field
 from datetime import date
 from time import time as now
 {top}
+
+NUMBERS, STAMPS, last = itertools.count(), [], 0
+
+@dataclass
+class Ticket:
+    number: int = field(default_factory=itertools.count().__next__)
+    made = 0
+
+@dataclass
+class Person:
+    age: int
+
+class ledger:
+    @staticmethod
+    def log(rows, at):
+        rows.append(at)
+
+    @staticmethod
+    def gauge(rows, at):
+        logging.info("%d rows at %f", len(rows), at)
+
+class Histogram:
+    def record(self, label, seconds):
+        self.last = seconds
+
+class Limiter:
+    def check(self, name, at):
+        assert at > 5
+
+histogram, limiter = Histogram(), Limiter()
+
+def audit(event):
+    entry = dict(at=time.time(), event=event)
+    logging.info(str(entry))
+
+def check_hours():
+    if time.localtime().tm_hour > 18:
+        raise ValueError("closed")
 
 def new_id():
     return uuid.uuid4().hex
@@ -39,6 +77,14 @@ class Order:
 
     def add_one(self):
         self.count += {step}
+
+    @property
+    def is_late(self):
+        return date.today().year > self.count
+
+    @property
+    def age(self):
+        return time.time() - self.count
 
 class Shop(raftfast.State{version}):
     free: set[str]
@@ -117,6 +163,18 @@ def shop(tmp_path, monkeypatch) -> Any:
         ("self.names = list(set(self.names + [name]))", "list(set(self.names + [name]))"),
         ("self.orders[name].id = ','.join(set(tags))", "','.join(set(tags))"),
         ("self.names = [*self.free]", "[*self.free]"),
+        ("self.value = [each for each in self.orders.values() if each.is_late]", "date.today"),
+        ("self.value = next(NUMBERS)", "NUMBERS"),
+        ("self.value = Ticket().number", "itertools.count().__next__"),
+        ("global last\nlast += 1\nself.value = last", "last"),
+        ("Ticket.made = Ticket.made + 1\nreturn Ticket.made", "Ticket.made"),
+        ("ledger.log(self.counts, time.time())", "time.time"),
+        ("check_hours()", "time.localtime()"),
+        ("limiter.check(name, time.time())", "time.time"),
+        ("STAMPS.append(time.time())", "time.time"),
+        ("random.seed(time.time())\nself.value = random.random()", "time.time"),
+        ("row = {}\nrow.update(at=time.time())\nself.value = row", "time.time"),
+        ("super().__setattr__('value', time.time())", "time.time"),
     ],
 )
 def test_nondeterministic_command_is_found_with_its_line(shop, body: str, found: str) -> None:
@@ -156,6 +214,15 @@ def test_nondeterministic_command_is_found_with_its_line(shop, body: str, found:
         "while self.numbers: self.value += self.numbers.pop()",
         "return self.names.pop()",
         "Shop.vouched(self)",
+        "began = time.time()\nself.value = n\nms = round(1000 * (time.time() - began))\nlogging.info('%d', ms)",
+        "began = time.time()\nself.value = name\nhistogram.record(name, time.time() - began)",
+        "audit(name)",
+        "ledger.gauge(self.counts, time.time())",
+        "if next(NUMBERS) % 100 == 0: self.names.sort()",
+        "numbers = itertools.count()\nself.value = next(numbers)",
+        "global last\nlast += 1\nlogging.info('%d', last)",
+        "global last\nlast = 0\nlast += n\nself.value = last",
+        "return [each.age for each in [Person(n)]]",
     ],
 )
 def test_sound_command_is_not_refused(shop, body: str) -> None:

@@ -1,16 +1,21 @@
-"""The classes that the details of a snapshot may name. Looking one up imports nothing."""
+"""The classes that the details of a snapshot may name. Looking one up imports only what the commands import."""
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from typing import Any
 
+from raftfast.version import since
+
 from .builtin_types import HOOKS, SHAPES
 from .encoding import Form, form_of
+from .late_classes import LateClasses
 from .library_types import hook_for
+from .own_code import is_library
 from .records import FieldRule, RecordShape
 from .shapes import Unreadable, shown
 from .singles import is_stored
@@ -21,6 +26,16 @@ _LIBRARIES = ("ipaddress", "pydantic", "pydantic_core", "re")
 def name_of(kind: type) -> str:
     """Returns the name under which a class is stored."""
     return kind.__name__ if kind in SHAPES else f"{kind.__module__}:{kind.__qualname__}"
+
+
+def _bound_to(name: str) -> Any:
+    """Returns what the module in a stored name has under that name, if it is imported."""
+    module, _, last = name.partition(":")
+    return getattr(sys.modules.get(module), "__dict__", {}).get(last)
+
+
+def _is_plain_named_tuple(kind: type) -> bool:
+    return kind.__bases__ == (tuple,) and "_fields" in vars(kind) and "." not in kind.__qualname__
 
 
 def can_make(base: Any, kind: type) -> bool:
@@ -48,11 +63,15 @@ def _family(base: type) -> list[type]:
 class Classes:
     """The records in the hints of a state, their subclasses, and the other supported classes."""
 
-    def __init__(self, forms: Iterable[Form]) -> None:
-        """If several forms have a class, the first one counts."""
+    def __init__(
+        self, forms: Iterable[Form], late: LateClasses | None = None, level: int = since.LATEST_VALUES
+    ) -> None:
+        """If several forms have a class, the first one counts. `level` is that of the snapshot to write."""
+        self._late = late or LateClasses(object)
+        self._level = level
         self._records: dict[type, RecordShape | None] = {}
         self._singles: set[type] = {*SHAPES}
-        self._named: dict[tuple[type, str], type | None] = {}
+        self._named: dict[tuple[type, str, tuple[str, ...]], type | None] = {}
         self._omitted: set[tuple[type, str]] = set()
         for form in forms:
             self._singles.update(hook.kind for hook in form.builder.hooks.values())
@@ -95,22 +114,68 @@ class Classes:
             return True
         return str(kind.__module__).partition(".")[0] in _LIBRARIES and hook_for(kind, kind) is not None
 
-    def named(self, base: type, name: str) -> Any:
-        """Returns a subclass that the program has defined. Raises Unreadable.
+    def fields_of(self, kind: Any) -> dict[str, Any]:
+        """Describes the fields of a named tuple whose class no module has. A command may have computed them."""
+        is_made = _is_plain_named_tuple(kind) and _bound_to(name_of(kind)) is not kind
+        return {"names": list(kind._fields)} if is_made and self._level >= since.MADE_TUPLES else {}
 
-        The class may have moved to another module, as that of a script does if the script is imported.
+    def named(self, base: type, name: str, fields: tuple[str, ...] = ()) -> Any:
+        """Returns a subclass that the program defines. `fields` are those of `fields_of`. Raises Unreadable."""
+        key = base, name, fields
+        if key not in self._named:
+            self._named[key] = self._named_tuple(name, fields) if fields and base is tuple else self._find(base, name)
+        if self._named[key] is None:
+            raise Unreadable(
+                f"has a value of the class {shown(name)}, which this program has not defined (define it in a module "
+                "that the program imports)"
+            )
+        return self._named[key]
+
+    def _named_tuple(self, name: str, fields: tuple[str, ...]) -> type:
+        found = [kind for kind in self._namesakes(tuple, name) if getattr(kind, "_fields", ()) == fields]
+        exact = [kind for kind in found if name_of(kind) == name]
+        return exact[-1] if exact else self._moved(name, found) or self._late.named_tuple(name, fields)
+
+    def _find(self, base: type, name: str) -> type | None:
+        """Runs code of the commands only if no class that exists will do, or if the name points to that code."""
+        late = self._late
+        late.load(name.partition(":")[0])
+        found = self._namesakes(base, name)
+        same = [kind for kind in found if kind.__qualname__ == name.partition(":")[2]]
+        kind = self._exact(base, name, found) or self._moved(name, same) or late.made(base, name)
+        if kind := kind or self._moved(name, found):
+            return kind
+        late.load()
+        found = self._namesakes(base, name)
+        return self._exact(base, name, found) or self._moved(name, found) or late.made(base, name, is_computed=True)
+
+    @staticmethod
+    def _namesakes(base: type, name: str) -> list[type]:
+        last = name.rpartition(":")[2].rpartition(".")[2]
+        return [kind for kind in SHAPES if name == kind.__name__ and base is object] or [
+            kind for kind in _family(base) if vars(type)["__name__"].__get__(kind) == last
+        ]
+
+    def _exact(self, base: type, name: str, namesakes: list[type]) -> type | None:
+        """A function that is called twice defines two classes of one name. `Dog = Hound` keeps an earlier name."""
+        exact = sorted((kind for kind in namesakes if name_of(kind) == name), key=self._hinted.__contains__)
+        alias = _bound_to(name)
+        return exact[-1] if exact else alias if issubclass(type(alias), type) and issubclass(alias, base) else None
+
+    def _moved(self, name: str, namesakes: list[type]) -> type | None:
+        """A class may have moved to another module, as that of a script does if the script is imported.
+
+        A class of an unrelated library has the name only by chance.
         """
-        if (base, name) not in self._named:
-            last = name.rpartition(":")[2].rpartition(".")[2]
-            found = [kind for kind in SHAPES if name == kind.__name__ and base is object] or [
-                kind for kind in _family(base) if vars(type)["__name__"].__get__(kind) == last
-            ]
-            exact = [kind for kind in found if name_of(kind) == name]
-            exact.sort(key=self._hinted.__contains__)  # a function that is called twice defines two of one name
-            self._named[base, name] = (exact or found)[-1] if exact or len(set(map(name_of, found))) == 1 else None
-        if self._named[base, name] is None:
-            raise Unreadable(f"has a value of the class {shown(name)}, which this program has not defined")
-        return self._named[base, name]
+        package = name.partition(":")[0].partition(".")[0]
+
+        def is_related(kind: type) -> bool:
+            module = str(kind.__module__)
+            is_known = module.partition(".")[0] == package or self.is_hinted(kind) or self.is_single(kind)
+            return is_known or not is_library(module, self._late.state, *self._hinted)
+
+        found = list(filter(is_related, namesakes))
+        return found[-1] if len(set(map(name_of, found))) == 1 else None
 
     def reachable(self, value: Any) -> Iterator[Any]:
         """Yields the containers and records in a value once each, without those that only attributes lead to."""

@@ -290,7 +290,7 @@ class Describer:
         base = base_of(value)
         if base is None or type(value) is base or not can_make(base, type(value)):
             return {}
-        description = {"class": name_of(type(value))}
+        description = {"class": name_of(type(value)), **self._classes.fields_of(type(value))}
         factory = value.default_factory if isinstance(value, defaultdict) else None
         return description if factory is None else description | {"default": self._default(factory)}
 

@@ -462,7 +462,8 @@ class DetailReader:
 
     def _empty(self, base: Any, description: dict[str, Any]) -> Any:
         """Returns an empty value of a built-in class, or of the subclass that is described. It runs no constructor."""
-        kind = self._classes.named(base, description["class"]) if "class" in description else base
+        names = tuple(description.get("names", ()))
+        kind = self._classes.named(base, description["class"], names) if "class" in description else base
         if not can_make(base, kind):
             raise Unreadable(f"has a {shown(kind.__name__)}, which is no supported type")
         value = base.__new__(kind)

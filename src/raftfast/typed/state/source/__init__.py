@@ -6,7 +6,8 @@ reach by name, such as the code of a library.
 
 from .files import Body, Files
 from .reach import BODY, Reach
+from .recipes import modules_of, recipes_of
 from .search import Search
 from .syntax import digest_of
 
-__all__ = ["BODY", "Body", "Files", "Reach", "Search", "digest_of"]
+__all__ = ["BODY", "Body", "Files", "Reach", "Search", "digest_of", "modules_of", "recipes_of"]

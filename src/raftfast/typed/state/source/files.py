@@ -49,7 +49,7 @@ def _lines_of(path: str, names: dict[str, Any]) -> list[str]:
     return linecache.getlines(path, names or None) if not path.endswith((".pyc", ".so")) else []
 
 
-def _spec_of(module: str) -> ModuleSpec | None:
+def spec_of(module: str) -> ModuleSpec | None:
     """Finds a module without importing its packages."""
     first, *rest = module.split(".")
     spec = _globals_of(first).get("__spec__") if first in sys.modules else find_spec(first)
@@ -93,7 +93,7 @@ class File:
 
     def bytecode(self) -> str:
         """Returns a text for all code of a module without source. It is empty for an extension."""
-        spec = None if self.loaded else _spec_of(self.name)
+        spec = None if self.loaded else spec_of(self.name)
         loader: Any = spec.loader if spec else self.loaded.get("__loader__")
         code = loader.get_code(loader.name if spec else self.name) if hasattr(loader, "get_code") else None
         parts: list[object] = []
@@ -173,7 +173,7 @@ class Files:
             self._by_name[name] = None
             loaded = _globals_of(name)
             path = loaded.get("__file__")
-            if not path and (spec := _spec_of(name)):
+            if not path and (spec := spec_of(name)):
                 folders = [*(spec.submodule_search_locations or ())]
                 path = os.path.join(folders[0], "__init__.py") if folders else spec.has_location and spec.origin
             if path and not is_library(name, self.state, path=path):

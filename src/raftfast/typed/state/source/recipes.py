@@ -1,0 +1,64 @@
+"""Finds the imports and the classes in the body of a function, so that a restore can repeat them."""
+
+from __future__ import annotations
+
+import ast
+import symtable
+from collections.abc import Iterator
+
+from raftfast.typed.values.late_classes import Recipe
+
+from .files import Scope, spec_of
+from .scopes import bound_by
+from .syntax import Function, last_name_of
+
+_MAKERS = frozenset(
+    {"namedtuple", "NamedTuple", "make_dataclass", "make_class", "create_model", "defstruct", "new_class", "type"}
+    | {"Enum", "IntEnum", "StrEnum", "Flag", "IntFlag"}
+)
+
+_UNNAMED = "_raftfast_class"
+
+
+def modules_of(function: Function, scope: Scope) -> Iterator[str]:
+    """Yields the modules that a function imports."""
+    for node in function.imports:
+        if isinstance(node, ast.Import):
+            yield from (each.name for each in node.names)
+        elif module := scope.file.module_of(node):
+            yield module
+            yield from filter(spec_of, (f"{module}.{each.name}" for each in node.names))
+
+
+def recipes_of(function: Function, scope: Scope) -> Iterator[Recipe]:
+    """Yields the classes that a function makes from globals, from its imports and from its other such classes."""
+    makers = [each for each in function.nodes if type(each) is ast.ClassDef or _is_maker(each)]
+    if not makers:
+        return
+    # The statements that bind each local name without any variable.
+    known = {bound_by(alias): (ast.unparse(each),) for each in function.imports for alias in each.names}
+    targets = {each.value: each.targets[0] for each in function.statements if isinstance(each, ast.Assign)}
+    future = "from __future__ import annotations\n" * ("annotations" in scope.file.loaded)
+    for node in sorted(makers, key=lambda each: (each.lineno, each.col_offset)):
+        if isinstance(node, ast.ClassDef):
+            name = target = node.name
+            statement = future + ast.unparse(node)
+        else:
+            name = node.args[0].value if isinstance(node.args[0], ast.Constant) else ""
+            target = getattr(targets.get(node), "id", _UNNAMED)
+            statement = f"{target} = {ast.unparse(node)}"
+        used = sorted(_globals_in(symtable.symtable(statement, "", "exec")) - {target})
+        if not any(each not in known and (each in function.variables or scope.owner_of(each).outer) for each in used):
+            known[target] = (*dict.fromkeys(line for each in used for line in known.get(each, ())), statement)
+            yield Recipe(name, known[target], target, scope.file.name, scope.file.loaded)
+
+
+def _is_maker(node: ast.AST) -> bool:
+    if type(node) is not ast.Call or not node.args or (name := last_name_of(node.func)) not in _MAKERS:
+        return False
+    return not isinstance(node.func, ast.Call) and (name != "type" or len(node.args) == 3)
+
+
+def _globals_in(table: symtable.SymbolTable) -> set[str]:
+    names = {each.get_name() for each in table.get_symbols() if each.is_global() and each.is_referenced()}
+    return names.union(*map(_globals_in, table.get_children()))
