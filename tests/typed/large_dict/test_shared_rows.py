@@ -166,3 +166,36 @@ def test_rows_that_are_shared_for_a_moment_do_not_pile_up_behind_lasting_ones() 
     for n in range(200, 1200):
         run(shop, f"d[{n}] = Order(); s.open[:] = [d[{n}]]")
         assert n % 20 or len(shop.orders._pages.kept_values()) < 2.2 * 200
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("key", ["n", "f'{n}\\\",:]'"])
+@pytest.mark.parametrize("others", ["Order()", "RushOrder()", "Order(unit=None)", "Order(s.products[0], 'x' * 40_000)"])
+def test_snapshot_of_objects_among_texts_is_that_of_a_dict(key: str, others: str) -> None:
+    def filled(container: Any) -> Any:
+        hint = container[int if key == "n" else str, Order]
+
+        class Shop(State):
+            orders: hint
+            products: dict[int, Product]
+
+            @command
+            def run(self, line: str) -> None:
+                exec(line, globals() | {"s": self})
+
+        rows = f"Order(s.products[0] if n % 3 else None, '{{,') if n % 40 else {others}"
+        return run(Shop(), "s.products[0] = Product()", f"for n in range(800): s.orders[{key}] = {rows}")
+
+    large, plain = filled(LargeDict), filled(dict)
+    text = b"".join(plain.snapshot())
+    assert b"".join(large.snapshot()) == text
+    large.restore([text])
+    assert b"".join(large.snapshot()) == text
+
+
+def test_snapshot_has_the_objects_of_its_first_stage() -> None:
+    shop = shop_after("for n in range(3): d[n] = Order(s.products[0])")
+    forms, text = shop._inner.forms, b"".join(shop.snapshot())
+    parts = list(forms.parts(vars(shop)))
+    run(shop, "del d[0]; d[1] = Order(); d[2].unit = s.products[0].unit = 'x'; d[3] = d[2]")
+    assert b"".join(forms.finish(parts)) == text

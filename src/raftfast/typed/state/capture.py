@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, cast
 
 from raftfast.typed.large_dict.editor import Editor
-from raftfast.typed.large_dict.form import LargeForm
+from raftfast.typed.large_dict.form import LargeForm, rows_in
 from raftfast.typed.values import codec, walk
 from raftfast.typed.values.chains import ChainDescriber
 from raftfast.typed.values.classes import Classes
@@ -54,6 +54,8 @@ class Capture:
         self._ranges: Ranges = {}
         self._kept: dict[str, list[tuple[Any, Any]]] = {}
         """The step and the value of each valid item that a `LargeDict` has as an object."""
+        self._objects: dict[str, dict[Any, Any]] = {}
+        """Has all these objects by key instead, if each key is its own step."""
         self._wrong_items: dict[str, list[tuple[Any, ...]]] = {}
         self._wrong_fields: list[str] = []
 
@@ -82,6 +84,11 @@ class Capture:
         return skipping_of(cast(LargeForm, form).shape, are_rows=True).skips if self._sifts else None
 
     def _rows(self, name: str, form: LargeForm, value: Any) -> Iterable[Part]:
+        if value._pages.is_open():
+            value._pages.store()
+        objects = value._pages.kept_values()
+        if objects and set(map(type, objects)) <= {str, int}:
+            return self._rows_as_dict(name, form, value, objects)
         texts, wrong = form.kept_texts(value, self.skipped_rows(form))
         self._wrong_items[name] = list(wrong)
         positions = [position for position, _, _ in wrong]
@@ -90,7 +97,21 @@ class Capture:
             for position, key, item in (value._pages.kept_items() if texts else ())
             if key in texts
         ]
-        return [form.draft(value, texts)]
+        return [form.draft(value, iter(texts.values()), {key for _, key, _ in wrong})]
+
+    def _rows_as_dict(self, name: str, form: LargeForm, value: Any, objects: dict[Any, Any]) -> Iterable[Part]:
+        """Drafts the objects of a `LargeDict` in groups, as those of a dict. The second stage divides their text."""
+        writer = PieceWriter(codec, PIECE_BYTES)
+        skipping = skipping_of(form.shape, are_rows=True) if self._sifts else None
+        parts = list(writer.fitting_parts(form.shape, objects, MAX_STORED_DEPTH, skipping))
+        self._objects[name], left_out = objects, {key for _, key, _ in writer.left_out}
+        if left_out:
+            is_whole = len(objects) == len(value)
+            positions = range(len(objects)) if is_whole else [each[0] for each in value._pages.kept_items()]
+            self._wrong_items[name] = [(positions[at], key, item) for at, key, item in writer.left_out]
+            for key in left_out:
+                del objects[key]
+        return [form.draft(value, rows_in(PieceWriter(codec, PIECE_BYTES).joined(parts)), left_out)]
 
     def details(self, constants: dict[int, Any], *, only_wrong: bool = False) -> Details:
         """Returns what the texts don't say. Raises Undescribable.
@@ -100,7 +121,9 @@ class Capture:
         found = walk.Walk(self._ranges)
         for name, form in () if only_wrong else self._forms.items():
             outline = outline_of(form.shape)
-            if isinstance(form, LargeForm):
+            if name in self._objects:
+                found.visit_rows(outline.item, (name,), self._objects[name])
+            elif isinstance(form, LargeForm):
                 for step, item in self._kept.get(name, ()):
                     found.visit(outline.item, (name, step), item)
             elif name not in self._wrong_fields:

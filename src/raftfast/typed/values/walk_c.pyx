@@ -125,6 +125,16 @@ cdef class Walk:
         finally:
             self.is_busy = False
 
+    def visit_rows(self, Outline outline not None, tuple path not None, dict items not None):
+        self.begin(path)
+        try:
+            self.depth = 1
+            for key, item in items.items():
+                self.steps[0] = <PyObject*>key
+                self.look(outline, item, Py_REFCNT(<PyObject*>item) > ALONE + 1)
+        finally:
+            self.is_busy = False
+
     def are_plain(self, Outline outline not None, dict items not None, bint ignores_attributes=False):
         self.begin(NO_STEPS)
         try:

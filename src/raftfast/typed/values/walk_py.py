@@ -117,6 +117,11 @@ class Walk:
         self._path = list(path[:-1])
         return self._look_at_all([(path[-1], outline, items[key])])
 
+    def visit_rows(self, outline: Outline, path: Path, items: dict[Any, Any]) -> None:
+        """Does that for each value of a dict whose keys are steps. One more reference, its row's, does not count."""
+        self._path = list(path)
+        self._look_at_all([(key, outline, items[key]) for key in items], _ALONE + 1)
+
     def are_plain(self, outline: Outline, items: dict[Any, Any], ignores_attributes: bool = False) -> bool:
         """Returns whether a walk of the values of a dict finds nothing. Remembers nothing."""
         self._path = []
@@ -146,11 +151,11 @@ class Walk:
         self._in_key = self._in_deriving = 0
         self._reset()
 
-    def _look_at_all(self, parts: Iterable[tuple[Any, Outline, Any]]) -> bool:
+    def _look_at_all(self, parts: Iterable[tuple[Any, Outline, Any]], alone: int = 0) -> bool:
         """Takes steps with their values. Only its container and its tuple may refer to a value that is alone."""
         found = False
         for part in list(parts):
-            is_held = _references(part) > _ALONE
+            is_held = _references(part) > (alone or _ALONE)
             self._path.append(part[0])
             found |= self._look(part[1], part[2], is_held)
             self._path.pop()
