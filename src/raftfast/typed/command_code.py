@@ -6,7 +6,6 @@ import hmac
 import inspect
 import json
 import os
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
@@ -16,7 +15,7 @@ from raftfast.statemachine import StateMachine
 from .router import OWN, Router
 from .spare import spare_maker
 from .state.enum_orders import enum_orders, reordered
-from .state.source import BODY, Files, Reach, Search, digest_of, modules_of, recipes_of
+from .state.source import BODY, Files, Parts, Reach, Search, differing, digest_of, modules_of, recipes_of
 from .state.state import Command, State
 
 _T = TypeVar("_T")
@@ -26,53 +25,38 @@ _Keys = Callable[[], Sequence[bytes]]
 _SOURCE, _CONSTANTS, _KEY, _ORDERS = "its source", "its constants", "its key", "its orders"
 """The entries in the record of a method. Each has a blank, so that raftfast 0.18 takes none for a function's name."""
 
+_PARTS = "all parts"
+"""Stands among the commands of a record, for the same reason."""
+
 
 class _Method(NamedTuple):
     """What one body of a command reaches."""
 
-    source: dict[str, list[int]]
-    """Digests of source alone, which are equal in all processes of one release."""
+    source: int
+    """Its mask in `_Commands.parts`."""
+    first_form: int
+    """Its mask in `_Commands.first_form`."""
+    first_body: int | None
+    """The digest by which raftfast 0.18 notices a changed command after a rollback."""
     constants: dict[str, list[str]]
-    """The values of its constants in this process. They may be secrets, so no digest of them may leave the member."""
-    first_form: dict[str, set[int]]
-    """`Digests.first_form`."""
+    """The values of its constants in this process. They may be secrets, which neither the log nor a client may get."""
     orders: dict[str, list[str]]
     """Its `enum_orders`."""
 
     def record(self, key: bytes) -> dict[str, Any]:
-        found: dict[str, Any] = {_SOURCE: self.source}
+        found: dict[str, Any] = {_SOURCE: f"{self.source:x}"}
         if self.orders:
             found[_ORDERS] = self.orders
         if self.constants:
-            found |= {_KEY: _keyed(key, ""), _CONSTANTS: self._keyed_constants(key)}
-        # After a rollback, raftfast 0.18 notices a changed command by this entry.
-        if BODY in self.first_form:
-            found[BODY] = min(self.first_form[BODY])
-        return found
+            found |= {_KEY: _keyed(key, ""), _CONSTANTS: self.keyed_constants(key)}
+        return found if self.first_body is None else found | {BODY: self.first_body}
 
-    def _keyed_constants(self, key: bytes) -> dict[str, list[str]]:
+    def keyed_constants(self, key: bytes) -> dict[str, list[str]]:
         return {name: sorted(_keyed(key, f"{name} {each}") for each in texts) for name, texts in self.constants.items()}
-
-    def changes_since(self, record: dict[str, Any], keys: Sequence[bytes]) -> list[str]:
-        """Returns the names of the changed parts. Constants can't be compared if the record's key is gone."""
-        if _SOURCE not in record:  # raftfast 0.18 has written it
-            now = self.first_form | {name: set(map(digest_of, texts)) for name, texts in self.constants.items()}
-            return [name for name in record.keys() & now.keys() if record[name] not in now[name]]
-        changes = _differing(record[_SOURCE], self.source) + reordered(record.get(_ORDERS, {}), self.orders)
-        for key in (*keys, b""):
-            if record.get(_KEY) == _keyed(key, ""):
-                changes += _differing(record[_CONSTANTS], self._keyed_constants(key))
-        return changes
 
 
 def _keyed(key: bytes, text: str) -> str:
     return hmac.digest(key, b"raftfast constant " + text.encode(errors="backslashreplace"), "sha256")[:8].hex()
-
-
-def _differing(old: Mapping[str, list[Any]], new: Mapping[str, list[Any]]) -> list[str]:
-    """A part that only one side has is no change: whatever names it has changed, or only one process has loaded it."""
-    pairs = ((name, Counter(old[name]), Counter(new[name])) for name in old if new.get(name, old[name]) != old[name])
-    return [name for name, before, now in pairs if before - now and now - before]
 
 
 class _Commands(NamedTuple):
@@ -81,6 +65,22 @@ class _Commands(NamedTuple):
     methods: dict[str, dict[str, _Method]]
     """The inner key is the version that has replaced a method. The present one has ""."""
     refusals: dict[str, str]
+    parts: Parts
+    """Digests of source alone. No value of a process goes into them."""
+    first_form: Parts
+    """The digests that raftfast 0.18 may have recorded for the same source."""
+
+    def changed_parts(self, now: _Method, record: dict[str, Any], parts: Parts, keys: Sequence[bytes]) -> list[str]:
+        """Compares a method with its record, and that record's `parts`. Constants count only under a known key."""
+        if _SOURCE not in record:  # raftfast 0.18 has written it
+            first = self.first_form.of(now.first_form)
+            first |= {name: list(map(digest_of, texts)) for name, texts in now.constants.items()}
+            return [name for name in record.keys() & first.keys() if record[name] not in first[name]]
+        changes = differing(parts.of(int(record[_SOURCE], 16)), self.parts.of(now.source))
+        for key in (*keys, b""):
+            if record.get(_KEY) == _keyed(key, ""):
+                changes += differing(record[_CONSTANTS], now.keyed_constants(key))
+        return changes + reordered(record.get(_ORDERS, {}), now.orders)
 
 
 _READ: dict[type[State], _Commands] = {}
@@ -101,12 +101,17 @@ def _read(state: State) -> _Commands:
     files = Files(type(state), methods)
     reach = Reach(files, [each.function for each in methods], commands, plan.hints)
     search = Search(files, plan.hints, Command)
-    found = _Commands({name: {} for name in commands}, {})
+    found = _Commands({name: {} for name in commands}, {}, Parts(), Parts())
     for name, command in commands.items():
         for version, (function, _) in command.sources.items():
             digests, (local_use, constants) = reach.digests_of(function), search.findings_in(function)
-            orders = enum_orders(state, digests.source)
-            found.methods[name][version] = _Method(digests.source, constants, digests.first_form, orders)
+            found.methods[name][version] = _Method(
+                found.parts.add(digests.source),
+                found.first_form.add(digests.first_form),
+                min(digests.first_form.get(BODY, ()), default=None),
+                constants,
+                enum_orders(state, digests.source),
+            )
             if local_use and not (version or command.is_vouched_for):
                 found.refusals[name] = (
                     f"{plan.name}.{name} uses {local_use}, which differs between members and in a replay: pass the "
@@ -152,7 +157,8 @@ class CommandCode(Code):
         self._router = router
         self._keys = keys
         self._inner = state._inner
-        self._methods = _commands_of(state).methods
+        self._commands = _commands_of(state)
+        self._methods = self._commands.methods
         self.make_spare = spare_maker(state)
         self.refusals = refuse_nondeterministic(state)
         self._text: tuple[bytes | None, str] = None, ""
@@ -161,15 +167,18 @@ class CommandCode(Code):
     def text(self) -> str:  # type: ignore[override]
         key = next(iter(self._keys()), b"")
         if key != self._text[0]:
-            methods = self._methods
-            is_known = any(each.source for bodies in methods.values() for each in bodies.values())
+            methods, rows = self._methods, self._commands.parts.rows
             records = {name: {at: each.record(key) for at, each in methods[name].items()} for name in methods}
-            self._text = key, json.dumps([self._inner.plan.version, records], sort_keys=True) if is_known else ""
+            text = json.dumps([self._inner.plan.version, {**records, _PARTS: rows}], sort_keys=True)
+            self._text = key, text if rows else ""
         return self._text[1]
 
     def changes_since(self, text: str) -> list[Change]:
         """Compares the methods for each version from that of the present state on, because the log may have all."""
+        if text == self.text:
+            return []
         old_version, old = json.loads(text)
+        old_parts = Parts(old.get(_PARTS, ()))
         agreed = self._inner.forms.agreed
         vouched_for = os.environ.get(self.way_out, "").replace(",", " ").split()
         changes = []
@@ -179,8 +188,8 @@ class CommandCode(Code):
             )
             versions = {first, *(int(each) for each in (*old[name], *self._methods[name]) if each)}
             for version in sorted(each for each in versions if first <= each <= max(first, old_version)):
-                now = _at_version(self._methods[name], version)
-                if parts := now.changes_since(_at_version(old[name], version), self._keys()):
+                now, before = _at_version(self._methods[name], version), _at_version(old[name], version)
+                if parts := self._commands.changed_parts(now, before, old_parts, self._keys()):
                     changes.append(Change(name, OWN + f"{name} ".encode(), BODY if BODY in parts else min(parts)))
                     break
         return changes

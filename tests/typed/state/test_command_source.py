@@ -219,6 +219,8 @@ def test_nondeterministic_command_is_found_with_its_line(shop, body: str, found:
         "audit(name)",
         "ledger.gauge(self.counts, time.time())",
         "if next(NUMBERS) % 100 == 0: self.names.sort()",
+        "global last\nlast += 1\nstatsd.send(last)",
+        "with tracer.span(next(NUMBERS)): self.value = n",
         "numbers = itertools.count()\nself.value = next(numbers)",
         "global last\nlast += 1\nlogging.info('%d', last)",
         "global last\nlast = 0\nlast += n\nself.value = last",

@@ -180,7 +180,9 @@ def program(tmp_path, monkeypatch, caplog) -> Iterator[Program]:
     [
         ("rules", '"book": 7', '"book": 8', "TAX"),
         ("rules", 'TAX["pen"] = 19', "", "TAX"),
-        ("rules", '"desk"', '"sofa"', "the conditions around TAX"),
+        ("rules", '"desk"', '"sofa"', "TAX"),
+        ("rules", 'TAX["pen"]', 'if False: TAX["pen"]', "TAX"),
+        ("state", "class Audited", "TAX.clear()\nclass Audited", "TAX"),
         ("rules", "tea=5", "tea=6", "load"),
         ("rules", "return 100", "return 90", "Pricer.price"),
         ("offers", "- 10", "- 20", "spring"),
@@ -244,13 +246,18 @@ def test_computed_attribute_reaches_all_members(program) -> None:
 
 
 def test_digests_of_source_are_equal_whatever_a_process_has_loaded_or_read(program, monkeypatch) -> None:
-    first = json.loads(program.code().text)[1]["buy"][""]
+    first = json.loads(program.code().text)[1]
     monkeypatch.setenv("TEST_FEE", "2")
     kind = program.load()
     importlib.import_module("reached.late")
-    second = json.loads(code_of(kind).text)[1]["buy"][""]
-    assert first["its source"] == second["its source"]
-    assert first["its constants"]["FEE"] != second["its constants"]["FEE"]
+    second = json.loads(code_of(kind).text)[1]
+    assert first["buy"][""].pop("its constants") != second["buy"][""].pop("its constants")
+    assert first == second
+
+
+def test_record_has_each_part_once_for_all_commands(program) -> None:
+    text = program.code(("state", "self.notes.add(text)\n", "Shop.buy(self, None, text)\n")).text
+    assert text.count('"Pricer.price"') == 1
 
 
 def test_constants_are_keyed_and_compared_while_the_key_is_known(program, monkeypatch) -> None:

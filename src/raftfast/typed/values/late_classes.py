@@ -75,4 +75,4 @@ class LateClasses:
             module, _, last = name.partition(":")
             kind = self._made[name, fields] = namedtuple("Made", fields, rename=True, module=module)  # type: ignore[misc]
             kind.__name__ = kind.__qualname__ = last
-        return self._made[name, fields]  # type: ignore[no-any-return]
+        return self._made[name, fields]

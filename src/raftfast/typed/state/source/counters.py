@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import ast
 import itertools
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from raftfast.typed.values.local_values import is_counter
 
 from .namespaces import Namespace
-from .syntax import Function, walk
+from .syntax import Function, root_of, walk
 
 
 def is_counter_at(node: ast.AST, value: object, names: Namespace) -> bool:
@@ -20,9 +20,16 @@ def is_counter_at(node: ast.AST, value: object, names: Namespace) -> bool:
     return is_counter(value)
 
 
-def conditions_in(nodes: list[ast.AST]) -> set[ast.AST]:
-    """Returns the parts of the tests of `if`. A counter there usually thins out a log, or limits a recursion."""
-    return set(walk(each.test for each in nodes if isinstance(each, ast.If)))
+def asides_in(nodes: list[ast.AST], variables: Container[str]) -> set[ast.AST]:
+    """Returns where a counter usually serves a log or a trace: tests, `with`, and calls without the state."""
+    asides: list[ast.AST] = []
+    for node in nodes:
+        match node:
+            case ast.If(test) | ast.withitem(test):
+                asides.append(test)
+            case ast.Expr(call) if root_of(call) not in variables and "self" not in map(root_of, walk([call])):
+                asides.append(call)
+    return set(walk(asides))
 
 
 def assignments_in(source: Function, names: Namespace) -> Iterator[tuple[ast.expr, ast.stmt, bool]]:

@@ -199,7 +199,7 @@ class Files:
             if nodes[-1] not in self._inner:
                 self._inner[nodes[-1]] = Scope(scope.file, nodes[-1].body, scope)
             scope = self._inner[nodes[-1]]
-        return scope and (scope, last.split("."))
+        return None if scope is None else (scope, last.split("."))
 
     def _nodes_at(self, scope: Scope | None, path: list[str]) -> list[Any]:
         levels: list[Mapping[str, Any]] = [scope.bindings] if scope else []

@@ -116,7 +116,7 @@ class Reach:
             if step.methods is not None:  # a new method may override another
                 used = sorted(name for name, each in step.methods.items() if each in reached)
                 source[f"the methods of {step.key[-1]}"].append(digest_of(" ".join(used)))
-        return Digests({name: sorted(each) for name, each in source.items()}, dict(first_form))
+        return Digests(dict(source), dict(first_form))
 
     def close(self) -> None:
         """Frees the syntax trees at once. The steps form cycles, and the collector may be off."""
@@ -180,6 +180,8 @@ class Reach:
         if name not in scope.bindings and hasattr(builtins, name):  # a release may hide it
             step.next.add(self._step(Reach._text, name, "builtins"))
         self._statements(step, scope, scope.bindings.get(name, ()), name)
+        if name in scope.bindings and not step.digests:  # a release may begin to change an imported object here
+            step.add(name, "")
         if scope.outer is None and name in scope.file.loaded and not _is_special(name):
             self._definitions(step, definitions_in(self._files, scope.file.loaded[name]))
 
@@ -199,7 +201,7 @@ class Reach:
         """`members` has the names in the body of the class around the statements."""
         for node, conditions in bindings:
             if conditions:
-                step.add(f"the conditions around {name}", text_of(list(conditions)))
+                step.add(name, text_of(list(conditions)))
                 self._expressions(step, scope, conditions, members)
             if isinstance(node, FunctionNode):
                 self._function(step, scope, self._files.function(node), name)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import symtable
 from collections.abc import Iterator
+from typing import Any
 
 from raftfast.typed.values.late_classes import Recipe
 
@@ -32,11 +33,13 @@ def modules_of(function: Function, scope: Scope) -> Iterator[str]:
 
 def recipes_of(function: Function, scope: Scope) -> Iterator[Recipe]:
     """Yields the classes that a function makes from globals, from its imports and from its other such classes."""
-    makers = [each for each in function.nodes if type(each) is ast.ClassDef or _is_maker(each)]
+    makers: list[Any] = [each for each in function.nodes if type(each) is ast.ClassDef or _is_maker(each)]
     if not makers:
         return
     # The statements that bind each local name without any variable.
-    known = {bound_by(alias): (ast.unparse(each),) for each in function.imports for alias in each.names}
+    known: dict[str, tuple[str, ...]] = {
+        bound_by(alias): (ast.unparse(each),) for each in function.imports for alias in each.names
+    }
     targets = {each.value: each.targets[0] for each in function.statements if isinstance(each, ast.Assign)}
     future = "from __future__ import annotations\n" * ("annotations" in scope.file.loaded)
     for node in sorted(makers, key=lambda each: (each.lineno, each.col_offset)):
@@ -44,7 +47,7 @@ def recipes_of(function: Function, scope: Scope) -> Iterator[Recipe]:
             name = target = node.name
             statement = future + ast.unparse(node)
         else:
-            name = node.args[0].value if isinstance(node.args[0], ast.Constant) else ""
+            name = str(node.args[0].value) if isinstance(node.args[0], ast.Constant) else ""
             target = getattr(targets.get(node), "id", _UNNAMED)
             statement = f"{target} = {ast.unparse(node)}"
         used = sorted(_globals_in(symtable.symtable(statement, "", "exec")) - {target})

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, get_args, get_origin
 from raftfast.typed.values.annotations import class_hints, own_annotations
 from raftfast.typed.values.local_values import is_chance, is_local, is_local_call
 
-from .counters import assignments_in, conditions_in, is_counter_at
+from .counters import asides_in, assignments_in, is_counter_at
 from .files import Files, is_function
 from .namespaces import SELF, Namespace, is_constant
 from .reports import reports_in, timings_in, unread_in
@@ -154,7 +154,7 @@ class Search:
             if not counts:
                 summary.resets.add(last_name_of(target))
                 continue
-            ignored = conditions_in(nodes) | unread_in(nodes) | set(walk([statement]))
+            ignored = asides_in(nodes, source.variables) | unread_in(nodes) | set(walk([statement]))
             loads = (each for each in nodes if isinstance(getattr(each, "ctx", None), ast.Load))
             if any(path_of(each) == path_of(target) and each not in ignored for each in loads):
                 summary.counters[last_name_of(target)] = names.place_of(target)
@@ -171,7 +171,7 @@ class Search:
                 elif type(node) in (ast.Name, ast.Attribute):
                     value = names.value_of(node)
                     if is_counter_at(node, value, names):
-                        if node not in conditions_in(nodes):
+                        if node not in asides_in(nodes, variables):
                             uses.append(node)
                     elif value is None:
                         if type(node) is ast.Attribute and node.attr in self._members and root_of(node) in variables:
@@ -254,8 +254,8 @@ class Search:
                 return False
             value = names.object_of(node)
             kind = value if issubclass(type(value), type) else type(value)
-            is_stored = isinstance(getattr(node, "ctx", None), ast.Store) and isinstance(node, ast.Attribute)
-            if issubclass(type(value), dict | list | set | deque) or (is_stored and names.value_of(node.value)):
+            is_stored = isinstance(node, ast.Attribute) and type(node.ctx) is ast.Store and names.value_of(node.value)
+            if is_stored or issubclass(type(value), dict | list | set | deque):
                 return False
             is_record = self._files.is_own(kind) and not issubclass(kind, Enum)
             for each in _members_of(kind).values() if is_record else [names.value_of(node)]:
