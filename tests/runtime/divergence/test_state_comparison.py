@@ -29,7 +29,7 @@ class Account(raftfast.State):
         self.balance += amount
         return self.balance
 
-    @raftfast.command
+    @raftfast.command(deterministic=True)
     def mistake(self) -> None:
         self.balance += 2 ** (next(numbers) % 50)  # no two members get the same sum
 
