@@ -8,6 +8,8 @@ import pytest
 from linked_club import Club, Page
 
 import raftfast
+from client_cluster import until
+from raftfast.version import LEVEL
 
 pytestmark = pytest.mark.medium
 
@@ -70,5 +72,20 @@ async def test_directory_opens_whole(check: Callable[[Club], None], tmp_path: Pa
     for _ in range(2):  # the second start reads what this version has written
         async with raftfast.Node(tmp_path / "data", state=Club()) as node:
             await node.barrier()
+            await until(lambda: node.status().level == LEVEL)
             check(node.state)
             await node.state.open_account("new")
+            await node.compact()
+
+
+async def test_attrs_record_is_split_in_the_old_log_and_shared_from_then_on(tmp_path: Path) -> None:
+    shutil.copytree(DATA / "attrs", tmp_path / "data")
+    for is_first in (True, False):
+        async with raftfast.Node(tmp_path / "data", state=Club()) as node:
+            await until(lambda: node.status().level == LEVEL)
+            club = node.state
+            if is_first:
+                await club.open_account("new")
+            await club.deposit("new")
+            assert [each.cents for each in club.accounts.values()] == [100, 100, 100 if is_first else 200]
+            assert [each.cents for each in club.archive.values()] == [0, 0, 100 if is_first else 200]

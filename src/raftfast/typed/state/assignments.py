@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 from raftfast.typed.values import walk
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form
 from raftfast.typed.values.losses import shapes_inside
-from raftfast.typed.values.outlines import alternative_for, outline_of, part_of
+from raftfast.typed.values.outlines import alternative_for, outline_at, part_of
 from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.shapes import DictLike, Refused
 from raftfast.typed.values.singles import is_plain_value
@@ -82,7 +82,7 @@ class Assignments:
         elif self._is_usual(outline, value, fields):  # the result must not depend on `originals`
             new = value
         else:
-            new = self._checked(form, given, fields[name])
+            new = self._checked(form, given, fields[name], executor.forms.level)
         self._end_move(name, fields)
         if is_field and not (is_large or name in self._plan.large):
             if not self._is_end_due:
@@ -93,7 +93,7 @@ class Assignments:
                 self._texts[name] = self._text(name, value), self._text(name, new)
         return new
 
-    def _checked(self, form: Form, value: Any, old: Any) -> Any:
+    def _checked(self, form: Form, value: Any, old: Any, level: int) -> Any:
         """Does in compiled code what `_inspected` does, if the value has a text."""
         try:
             form.codec.encode(value, MAX_STORED_DEPTH)
@@ -102,7 +102,7 @@ class Assignments:
                 raise
             return self._inspected(form, value, old)
         found = walk.Walk()
-        outline = outline_of(form.shape)
+        outline = outline_at(form.shape, level)
         is_mutable = found.visit(outline, (), value)
         has_defaultdict = any(isinstance(each, defaultdict) for _, _, each in found.odd)
         if has_defaultdict or not (is_mutable or found.attributes):

@@ -18,7 +18,7 @@ from raftfast.typed.values.describing import MAX_NESTING, NO_DATA, Describer
 from raftfast.typed.values.details import Details
 from raftfast.typed.values.details_reading import DetailReader
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, packed
-from raftfast.typed.values.outlines import outline_of
+from raftfast.typed.values.outlines import outline_at, outline_of
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.shapes import CollectionShape, DictShape, Malformed, OptionalShape, PathKey, Refused
 from raftfast.typed.values.sieve import is_left_out, skipping_of
@@ -120,7 +120,7 @@ class Capture:
         """
         found = walk.Walk(self._ranges)
         for name, form in () if only_wrong else self._forms.items():
-            outline = outline_of(form.shape)
+            outline = outline_at(form.shape, self._level)
             if name in self._objects:
                 found.visit_rows(outline.item, (name,), self._objects[name])
             elif isinstance(form, LargeForm):

@@ -18,7 +18,8 @@ from raftfast.typed.large_dict.pages import RowPages
 from raftfast.typed.large_dict.references import deep_copy, held_parts
 from raftfast.typed.large_dict.row_types import Kept
 from raftfast.typed.values import walk
-from raftfast.typed.values.derived import LiveRecords
+from raftfast.typed.values.derived import Derived, LiveRecords
+from raftfast.typed.values.outlines import outline_at
 from raftfast.typed.values.walk_kinds import Kind
 from raftfast.version import since
 
@@ -54,7 +55,8 @@ class KeptRows:
         self._watches = {name: KeptWatch(plan, name) for name in plan.large}
         self._caches = Caches(plan.classes, (each for form in plan.large.values() for each in form.builder.records))
         self._outlines = {name: form.row_format.outline for name, form in plan.large.items()}
-        self._records = LiveRecords(plan.derived)
+        self._derived = Derived(plan.classes, plan.constants.by_id, lambda: forms.level >= since.LINKED_RECORDS)
+        self._records = LiveRecords(self._derived)
         self._are_plain = walk.Walk().are_plain
         self.seen = self._records.seen
         """Is true if a command has used a record with attributes that are no fields. `decide` must then follow."""
@@ -126,6 +128,8 @@ class KeptRows:
         `has_changed` tells whether a command has set an attribute. It is None if that is still unknown.
         """
         outline, live = self._outlines[name], pages.live
+        if self._forms.level < since.MUTABLE_ATTRS:
+            outline = outline_at(outline.shape, self._forms.level)
         found = walk.Walk()
         found.visit_item(outline, (name,), live, key)
         if has_changed is None and found.attributes:
@@ -155,7 +159,7 @@ class KeptRows:
         del found
         if not doubtful or doubtful.isdisjoint(held_parts(live, key, 1 + is_row, pages.row_format.opened)):
             return _TEXT
-        if can_be_told or (has_attributes and self._plan.derived.changed_in(outline, live[key])[1]):
+        if can_be_told or (has_attributes and self._derived.changed_in(outline, live[key])[1]):
             return _OBJECT_IF_SHARED
         return _OBJECT
 
@@ -190,7 +194,7 @@ class KeptRows:
         return (
             doubtful.isdisjoint(held_parts(values, key, 2, pages.row_format.opened))
             and pages.can_write(values[key])
-            and not (has_attributes and self._plan.derived.changed_in(self._outlines[name], values[key])[1])
+            and not (has_attributes and self._derived.changed_in(self._outlines[name], values[key])[1])
         )
 
 

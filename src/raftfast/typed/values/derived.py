@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
 from . import walk
+from .chains import ChainDescriber
 from .classes import Classes
 from .describing import NO_DATA, Describer
 from .hints import MAX_STORED_DEPTH
@@ -43,7 +45,9 @@ def has_scalars(outline: walk.Outline, path: Path, copy: Any, attributes: list[t
 class Derived:
     """Compares the attributes of values with those of their copies."""
 
-    def __init__(self, classes: Classes, constants: dict[int, Any]) -> None:
+    def __init__(self, classes: Classes, constants: dict[int, Any], keeps_chains: Callable[[], bool] = bool) -> None:
+        """`keeps_chains` returns whether an attribute that leads to a long chain of records counts as data."""
+        self._keeps_chains = keeps_chains
         self.classes = classes
         self._constants = constants
 
@@ -56,7 +60,12 @@ class Derived:
     def of(self, found: walk.Walk, places: dict[int, Path], *, step: int = 1) -> Attributes:
         """Returns the attributes that a walk has found."""
         describer = Describer(self.classes, places, step=step)
-        return {(path, name): self.described(describer, value) for path, name, value, _ in found.attributes}
+        attributes = {}
+        for path, name, value, _ in found.attributes:
+            if (description := self.described(describer, value)) is NO_DATA and self._keeps_chains():
+                description = ChainDescriber(self.classes, places, step=step).attribute(value)
+            attributes[path, name] = description
+        return attributes
 
     def changed(self, own: Attributes, outline: walk.Outline, path: Path, copy: Any, *, step: int = 1) -> Attributes:
         """Returns the attributes of a value that its `copy` lacks or has otherwise. One that only it has is ABSENT.

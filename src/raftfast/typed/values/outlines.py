@@ -9,6 +9,8 @@ from functools import partial
 from types import ModuleType
 from typing import Any
 
+from raftfast.version import since
+
 from . import walk
 from .builtin_types import HOOKS, Flags
 from .hints import MAX_STORED_DEPTH
@@ -30,7 +32,7 @@ from .shapes import (
     TextShape,
     TupleShape,
 )
-from .singles import has_other_room, is_plain_value, names_of_class, other_slots
+from .singles import has_other_room, is_plain_value, names_of_class, other_slots, was_plain_value
 from .unions import UnionShape
 from .walk_kinds import Kind
 
@@ -45,8 +47,18 @@ def outline_of(shape: Shape, twin: ModuleType = walk) -> walk.Outline:
     return shape.codecs[twin]  # type: ignore[no-any-return]
 
 
+def outline_at(shape: Shape, level: int) -> walk.Outline:
+    """Returns the outline that decides what a command at this level copies."""
+    if level >= since.MUTABLE_ATTRS:
+        return outline_of(shape)
+    if was_plain_value not in shape.codecs:
+        shape.codecs[was_plain_value] = _Builder(walk, was_plain_value).outline(shape)
+    return shape.codecs[was_plain_value]  # type: ignore[no-any-return]
+
+
 class _Builder:
-    def __init__(self, twin: ModuleType) -> None:
+    def __init__(self, twin: ModuleType, is_plain: Callable[[Any], bool] = is_plain_value) -> None:
+        self._is_plain = is_plain
         self._new: Callable[[Shape], walk.Outline] = twin.Outline
         self._made: dict[object, walk.Outline] = {}
 
@@ -91,7 +103,7 @@ class _Builder:
                 outline.kind = Kind.CLOSED
                 outline.accepted = frozenset(shape.other_kinds)
         if outline.kind == Kind.RECORD:
-            outline.is_mutable = bool(outline.parts or outline.usual is not None) and not is_plain_value(cls)
+            outline.is_mutable = bool(outline.parts or outline.usual is not None) and not self._is_plain(cls)
         elif outline.kind >= Kind.CLOSED:
             outline.is_mutable = cls.__hash__ in (None, object.__hash__)  # type: ignore[comparison-overlap]
 
