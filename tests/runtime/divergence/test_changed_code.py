@@ -19,6 +19,7 @@ from node_cluster import PATIENCE
 from raftfast import Config, Node, RaftError, Rejected, StorageError, cli
 from raftfast.core.calls.flow_control import FlowControl
 from raftfast.core.member import Need
+from raftfast.core.member.doubt import Doubt
 from raftfast.node.internals import run_of
 from raftfast.runtime.divergence.changed_code import CodeWatch
 from raftfast.runtime.snapshots.compaction import Compaction, Reason
@@ -265,6 +266,25 @@ async def test_crash_just_after_a_deploy_and_a_rollback_change_no_answer(shops, 
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("never_quiet")
+async def test_member_that_has_only_stored_a_call_of_new_code_does_not_replay_it_after_a_rollback(shops, monkeypatch):
+    kinds = [shops["first"]]
+    async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
+        await cluster.nodes[0].state.clear()
+        await asyncio.gather(*(node.close() for node in cluster.nodes))
+        await deployed(cluster, kinds, shops["changed"], [0, 1])
+        await until(lambda: all(node.ready for node in cluster.nodes[:2]))
+        with monkeypatch.context() as patch:
+            patch.setattr(Doubt, "_tell", lambda self, need: None)  # so it stays in doubt
+            await deployed(cluster, kinds, shops["changed"], [2])
+            await cluster.nodes[0].state.pay(100)
+            await until(lambda: cluster.nodes[2].status().durable_index >= cluster.nodes[0].status().last_applied)
+            await asyncio.gather(*map(cluster.kill, cluster.nodes))
+        await deployed(cluster, kinds, shops["first"], [2])
+        assert cluster.nodes[2]._member().doubt.need is Need.SNAPSHOT
+
+
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick_comparisons")
 async def test_member_with_a_changed_command_stops_at_its_third_repair(shops, tmp_path) -> None:
     async with site(tmp_path, 3, each=lambda: {"state": shops["first"]()}) as made:
@@ -440,6 +460,7 @@ async def test_call_that_ends_during_the_last_snapshot_is_stored_too(shops, tmp_
         member = next(node for node in made.members if not node.is_leader)
         await member.state.pay(100)
         with monkeypatch.context() as patch:
+            patch.setattr("raftfast.runtime.driver.steady_path", lambda member: None)
             patch.setattr(FlowControl, "may_send", lambda *args, **named: False)
             patch.setattr("raftfast.runtime.procedures.send_calls", lambda *args: (_ for _ in ()))
             patch.setattr("raftfast.runtime.divergence.changed_code.serves_calls", lambda member: False)
@@ -447,6 +468,7 @@ async def test_call_that_ends_during_the_last_snapshot_is_stored_too(shops, tmp_
             paying = asyncio.ensure_future(member.state.pay(100))
             await asyncio.sleep(0)
             async with slow_stop([member]):
+                assert not paying.done()
                 patch.undo()
                 await paying
         assert has_stopped(tmp_path / f"server-{made.members.index(member)}")
