@@ -7,11 +7,13 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.list cimport PyList_GET_ITEM
+from cpython.mem cimport PyMem_RawCalloc, PyMem_RawMalloc, PyMem_RawRealloc
 from cpython.object cimport PyObject
 from cpython.tuple cimport PyTuple_GetItem
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove, memset, strcmp, strlen
+from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_PRIVATE, PROT_READ, PROT_WRITE, madvise, mmap, munmap
 
 from raftfast.typed.values.shapes import packed, quoted
 
@@ -19,11 +21,13 @@ from .paths import Step
 
 cdef extern from "Python.h":
     Py_ssize_t Py_REFCNT(PyObject* value)
-    void* PyMem_RawMalloc(size_t size) nogil
-    void* PyMem_RawRealloc(void* data, size_t size) nogil
     void PyMem_RawFree(void* data) nogil
     const char* strchrnul(const char* text, int byte) nogil
     const void* memrchr(const void* data, int byte, size_t size) nogil
+
+cdef extern from "<sys/mman.h>":
+    const int MREMAP_MAYMOVE
+    void* mremap(void* data, size_t size, size_t new_size, int flags)
 
 cdef extern from *:
     void __builtin_prefetch(const void* address) nogil  # any address is allowed
@@ -36,6 +40,7 @@ cdef enum:
     SHIFT = 3  # is added to each byte of a text, so that none is zero or `END`
     CHUNK_BYTES = 3072
 
+include "../include/memory.pxi"
 include "include/payloads.pxi"
 include "include/sorting.pxi"
 include "include/reader.pxi"

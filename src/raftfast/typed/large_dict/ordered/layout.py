@@ -120,8 +120,8 @@ class Layout:
 
     def ending_of(self, text: bytes) -> bytes:
         """Takes the text of a key."""
-        key = self.row_format.keys.decode(text, self.row_format.depth)
-        return self.parts_of_key(key) + (b"" if self._spelled else text)
+        entry = self.reader.entries(text + b",null")[0]
+        return entry.split(parts.END, len(self._plans[0]))[-1]
 
     def parts_of_key(self, key: object) -> bytes:
         """Takes any key. A part that it lacks is None."""

@@ -138,7 +138,9 @@ class Indexes:
             return
         before = self._entries(old) if isinstance(old, bytes) and old else ()
         after = self._entries(new) if new else ()
-        if before != after:
+        if self._is_held:  # saves a call in each command
+            self._move(before, after)
+        elif before != after:
             self._in_lock(self._move, before, after)
 
     def clear(self) -> None:

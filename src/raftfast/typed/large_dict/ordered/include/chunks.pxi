@@ -3,13 +3,13 @@
 # The entries lie in *chunks*, and are no objects. A chunk has a piece, and is changed in place unless the result of
 # `pieces` still refers to it. No entry of a chunk is below its *bound*, or above that of the next chunk.
 #
-# Ownership. A chunk owns its data, and a `SortedEntries` owns its counts.
+# Ownership. A chunk owns its data, and a `SortedEntries` owns its counts and sums.
 #
 # Foreign code. No method runs any while it works, or creates a container that could start the collector. So each is
 # atomic for other threads.
 #
 # Overflow. A chunk is empty or ends with a zero byte, so each search in it ends. There is always one chunk, and a bound
-# and a count for each. A dict has at most two billion keys, so the sums of counts fit 32 bits.
+# and a count for each. A dict has at most two billion keys, so all sums fit 32 bits.
 #
 # Failure. A MemoryError leaves an entry added or missing, and all others as they were.
 
@@ -17,7 +17,22 @@ cdef enum:
     MAX_CHUNK_BYTES = CHUNK_BYTES * 3 // 2
     MIN_CHUNK_BYTES = CHUNK_BYTES // 4
     ROOM_STEP = 128
-    SUMMED_COUNTS = 64
+    GROUP_CHUNKS = 128
+
+
+cdef void* resized(void* data, size_t size) except NULL:
+    """A MemoryError leaves the data as they were."""
+    if (data := PyMem_RawRealloc(data, size)) == NULL:
+        raise MemoryError
+    return data
+
+
+cdef inline uint32_t total(const uint32_t* numbers, Py_ssize_t start, Py_ssize_t stop) noexcept:
+    cdef uint32_t found = 0
+    cdef Py_ssize_t at
+    for at in range(start, stop):
+        found += numbers[at]
+    return found
 
 
 cdef inline uint32_t count_entries(const char* data, Py_ssize_t size) noexcept:
@@ -44,10 +59,8 @@ cdef class Chunk:
     cdef int set_room(self, Py_ssize_t size) except -1:
         """Leaves at least one byte more than `size`, so that the data are never NULL."""
         cdef Py_ssize_t room = (size // ROOM_STEP + 1) * ROOM_STEP
-        cdef void* data = PyMem_RawRealloc(self.data, room)
-        if data == NULL:
-            raise MemoryError
-        self.data, self.room = <char*>data, room
+        self.data = <char*>resized(self.data, room)
+        self.room = room
         return 0
 
     cdef int insert(self, Py_ssize_t offset, const char* data, Py_ssize_t size) except -1:
@@ -116,6 +129,9 @@ def _pieces_of(list chunks, Py_ssize_t skipped, Py_ssize_t taken):
 cdef class SortedEntries:
     cdef list chunks, bounds
     cdef uint32_t* counts
+    """The number of entries in each chunk."""
+    cdef uint32_t* sums
+    """The number of entries in each group of chunks."""
     cdef Py_ssize_t room
 
     def __cinit__(self):
@@ -124,6 +140,7 @@ cdef class SortedEntries:
 
     def __dealloc__(self):
         PyMem_RawFree(self.counts)
+        PyMem_RawFree(self.sums)
 
     cdef inline Chunk chunk(self, Py_ssize_t at):
         return <Chunk>PyList_GET_ITEM(self.chunks, at)
@@ -137,11 +154,10 @@ cdef class SortedEntries:
     cdef int add_chunk(self, Py_ssize_t at, const char* data, Py_ssize_t size) except -1:
         """The first entry becomes the bound. The data must end with a zero byte, or be the empty C string."""
         cdef Py_ssize_t length = len(self.chunks)
-        cdef void* counts
         if length == self.room:
-            if (counts := PyMem_RawRealloc(self.counts, (2 * length + 1) * sizeof(uint32_t))) == NULL:
-                raise MemoryError
-            self.counts, self.room = <uint32_t*>counts, 2 * length + 1
+            self.counts = <uint32_t*>resized(self.counts, (2 * length + 1) * sizeof(uint32_t))
+            self.sums = <uint32_t*>resized(self.sums, (2 * length // GROUP_CHUNKS + 1) * sizeof(uint32_t))
+            self.room = 2 * length + 1
         self.bounds.insert(at, <bytes>data)
         try:
             self.chunks.insert(at, chunk_of(data, size))
@@ -150,7 +166,18 @@ cdef class SortedEntries:
             raise
         memmove(self.counts + at + 1, self.counts + at, (length - at) * sizeof(uint32_t))
         self.counts[at] = count_entries(data, size)
+        self.sum_from(at)
         return 0
+
+    cdef void sum_from(self, Py_ssize_t at) noexcept:
+        """Call it after the counts from this chunk on have moved."""
+        cdef Py_ssize_t group, length = len(self.chunks)
+        for group in range(at // GROUP_CHUNKS, (length - 1) // GROUP_CHUNKS + 1):
+            self.sums[group] = total(self.counts, group * GROUP_CHUNKS, min((group + 1) * GROUP_CHUNKS, length))
+
+    cdef inline void count(self, Py_ssize_t at, int64_t more) noexcept:
+        self.counts[at] += more
+        self.sums[at // GROUP_CHUNKS] += more
 
     cdef Py_ssize_t find(self, const char* bound) noexcept:
         """Returns the last chunk whose bound is below this one, or the first chunk."""
@@ -168,7 +195,7 @@ cdef class SortedEntries:
         cdef Py_ssize_t middle = chunk.start_of(chunk.size // 2) or chunk.next_after(0)
         if middle < chunk.size:
             self.add_chunk(at + 1, chunk.data + middle, chunk.size - middle)
-            self.counts[at] -= self.counts[at + 1]
+            self.count(at, -<int64_t>self.counts[at + 1])
             chunk.cut(middle, chunk.size - middle)
         return 0
 
@@ -181,21 +208,18 @@ cdef class SortedEntries:
         self.counts[at - 1] += self.counts[at]
         memmove(self.counts + at, self.counts + at + 1, (len(self.chunks) - at - 1) * sizeof(uint32_t))
         del self.bounds[at], self.chunks[at]
+        self.sum_from(at - 1)
         return 0
 
-    cdef Py_ssize_t locate(self, Py_ssize_t at, Py_ssize_t* position) noexcept:
-        """Goes on from a chunk to the one that has a position, or to the last one. Makes the position relative."""
-        cdef Py_ssize_t each, last = len(self.chunks) - 1
-        cdef uint32_t some
-        while at + SUMMED_COUNTS <= last:
-            some = 0
-            for each in range(at, at + SUMMED_COUNTS):
-                some += self.counts[each]
-            if some > position[0]:
-                break
-            at, position[0] = at + SUMMED_COUNTS, position[0] - some
+    cdef Py_ssize_t locate(self, Py_ssize_t* position) noexcept:
+        """Returns the chunk that has a position, or the last one. Makes the position relative to that chunk."""
+        cdef Py_ssize_t at = 0, last = len(self.chunks) - 1
+        while at + GROUP_CHUNKS <= last and self.sums[at // GROUP_CHUNKS] <= position[0]:
+            position[0] -= self.sums[at // GROUP_CHUNKS]
+            at += GROUP_CHUNKS
         while at < last and self.counts[at] <= position[0]:
-            at, position[0] = at + 1, position[0] - self.counts[at]
+            position[0] -= self.counts[at]
+            at += 1
         return at
 
     def append(self, bytes piece not None):
@@ -209,7 +233,7 @@ cdef class SortedEntries:
         cdef Py_ssize_t at = self.find(entry)
         cdef Chunk chunk = self.own_chunk(at)
         chunk.insert(chunk.seek(entry), entry, strlen(entry) + 1)
-        self.counts[at] += 1
+        self.count(at, 1)
         if chunk.size > MAX_CHUNK_BYTES:
             chunk = None
             self.split(at)
@@ -222,7 +246,7 @@ cdef class SortedEntries:
         if strcmp(self.chunk(at).data + offset, entry):
             return False
         cdef Chunk chunk = self.own_chunk(at)
-        self.counts[at] -= 1
+        self.count(at, -1)
         chunk.cut(offset, strlen(entry) + 1)
         if chunk.size < MIN_CHUNK_BYTES and len(self.chunks) > 1:
             chunk = None
@@ -230,20 +254,16 @@ cdef class SortedEntries:
         return True
 
     def rank(self, bytes bound not None):
-        cdef Py_ssize_t each, at = self.find(bound)
+        cdef Py_ssize_t at = self.find(bound), group = at // GROUP_CHUNKS
         cdef Chunk chunk = self.chunk(at)
-        cdef uint32_t found = count_entries(chunk.data, chunk.seek(bound))
-        for each in range(at):
-            found += self.counts[each]
-        return found
+        cdef uint32_t before = total(self.sums, 0, group) + total(self.counts, group * GROUP_CHUNKS, at)
+        return before + count_entries(chunk.data, chunk.seek(bound))
 
     def pieces(self, Py_ssize_t start, Py_ssize_t stop):
         cdef list chunks = []  # first, because it may start the collector
-        cdef Py_ssize_t at, first, end = 0
+        cdef Py_ssize_t at, first, last
         if 0 <= start < stop:
-            end = stop - start - 1
-            first = self.locate(0, &start)
-            end += start
-            for at in range(first, self.locate(first, &end) + 1):
+            first, last = self.locate(&start), self.locate(&stop)
+            for at in range(first, last + 1):
                 chunks.append(self.chunk(at))
-        return _pieces_of(chunks, start, end + 1)
+        return _pieces_of(chunks, start, stop)

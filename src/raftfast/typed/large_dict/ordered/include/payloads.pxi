@@ -17,6 +17,8 @@ cdef enum:
     ZERO = 5
     POSITIVE = 6
 
+cdef uint64_t EACH_BYTE = 0x0101010101010101
+
 cdef uint8_t BASE64_DIGITS[256]
 for _digit, _letter in enumerate("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"):
     BASE64_DIGITS[ord(_letter)] = _digit
@@ -99,7 +101,16 @@ cdef inline int escaped(uint8_t letter) noexcept:
 
 cdef uint8_t* put_text(uint8_t* out, Text at, Text end) noexcept:
     cdef int byte
+    cdef uint64_t word, backslashes
     at, end = at + 1, end - 1
+    while end - at >= 8:
+        memcpy(&word, at, 8)
+        backslashes = word ^ EACH_BYTE * c'\\'
+        if (backslashes - EACH_BYTE) & ~backslashes & EACH_BYTE << 7:
+            break
+        word += EACH_BYTE * SHIFT  # UTF-8 has no byte that would carry into the next
+        memcpy(out, &word, 8)
+        at, out = at + 8, out + 8
     while at < end:
         byte = at[0]
         if byte != c'\\':
@@ -123,7 +134,9 @@ cdef uint8_t* put_bytes(uint8_t* out, Text at, Text end) noexcept:
     cdef int each
     at += 1
     while end - at > 4:
-        bits = BASE64_DIGITS[at[0]] << 18 | BASE64_DIGITS[at[1]] << 12 | BASE64_DIGITS[at[2]] << 6 | BASE64_DIGITS[at[3]]
+        bits = 0
+        for each in range(4):
+            bits = bits << 6 | BASE64_DIGITS[at[each]]
         for each in range(3 - (at[3] == c'=') - (at[2] == c'=')):
             byte = bits >> (16 - 8 * each) & 255
             out[0] = byte + (byte >> 7) * ((0xC0 | byte >> 6) - byte) + SHIFT  # a branch would be unpredictable

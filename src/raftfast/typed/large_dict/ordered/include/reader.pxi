@@ -4,8 +4,8 @@
 # bytes object that the caller holds. Each call has its own `Scan`, so Python code may run at any time.
 #
 # Overflow. Each search stops at the zero byte that ends a row. `Reader.width` is above the column of each node and
-# each plan. `put_part` reserves what payloads.pxi asks for, and the bytes that close a part. No part gets a zero byte,
-# and `Output.count` never exceeds the number of these.
+# each plan. `put_part` reserves what payloads.pxi asks for, and the bytes that close a part. `Output.count` never
+# exceeds the number of zero bytes, although a text that is no UTF-8 may add some.
 
 cdef enum:
     MAX_KNOWN_TEXTS = 4096
@@ -161,7 +161,7 @@ cdef int put_part(Output output, Cell cell, bint descends) except -1:
     if descends:
         end = invert(out + 1, end)
     end[0] = END
-    output.size = end + 1 - output.data
+    output.size = <char*>end + 1 - output.text.data
     return 0
 
 
@@ -212,6 +212,7 @@ cdef class Reader:
         out[size] = 0
         output.size += size + 1
         output.count += 1
+        output.expect_more()
         return 0
 
     def entries(self, bytes row not None):
@@ -222,7 +223,7 @@ cdef class Reader:
         for plan in self.plans:
             output.size = output.count = 0
             self.put_entry(output, <tuple>plan, scan)
-            found.append((<char*>output.data)[: output.size - 1])
+            found.append(output.text.data[: output.size - 1])
         return tuple(found)
 
     def sorted_pieces(self, texts):

@@ -1,6 +1,6 @@
 # Collects entries and sorts them, a part of entries_c.pyx.
 #
-# Ownership. An `Output` owns its data and its items. The items point into the data, which no longer move then. Only
+# Ownership. An `Output` owns its three blocks. The items point into the entries, which no longer move then. Only
 # one thread uses an `Output`, so it may do so without the GIL.
 #
 # Overflow. `reserve` leaves room for one word behind the last entry, because `load_words` reads whole words. It reads
@@ -9,6 +9,8 @@
 
 cdef enum:
     WORD_BYTES = 8
+    FIRST_ROOM = 128
+    POPULATED_BYTES = 1 << 18  # a multiple of each size of the kernel's pages
     FEW_ITEMS = 32
     PREFETCHED_ITEMS = 16
     MAX_BYTES_WITH_GIL = 100_000  # getting the GIL back from a busy thread takes 5 ms
@@ -107,69 +109,85 @@ cdef void sort(Item* items, Item* spare, Py_ssize_t count, Py_ssize_t depth) noe
 cdef class Output:
     """Has entries in any order, each followed by a zero byte."""
 
-    cdef uint8_t* data
-    cdef Item* items
-    cdef Py_ssize_t size, room, count
+    cdef Block text, order, spare
+    """The entries, their items, and room for as many items. `malloc` would keep much of this memory afterwards."""
+    cdef Py_ssize_t size, count, populated
 
     def __dealloc__(self):
-        if self.room > MAX_BYTES_WITH_GIL:
+        if self.size > MAX_BYTES_WITH_GIL:
             with nogil:
                 self.free()
         else:
             self.free()
 
     cdef inline void free(self) noexcept nogil:
-        PyMem_RawFree(self.data)
-        PyMem_RawFree(self.items)
+        release(&self.text)
+        release(&self.order)
+        release(&self.spare)
 
     cdef inline uint8_t* reserve(self, Py_ssize_t more) except NULL:
-        """Returns the end of the data, behind which so many bytes are free."""
-        cdef void* data
-        cdef Py_ssize_t needed = self.size + more + WORD_BYTES
-        if needed > self.room:
-            if (data := PyMem_RawRealloc(self.data, 2 * needed + 128)) == NULL:
-                raise MemoryError
-            self.data, self.room = <uint8_t*>data, 2 * needed + 128
-        return self.data + self.size
+        """Returns the end of the entries, behind which so many bytes are free."""
+        if <size_t>(self.size + more + WORD_BYTES) > self.text.size:
+            self.grow(2 * (self.size + more) + FIRST_ROOM)
+        return <uint8_t*>self.text.data + self.size
 
-    cdef bint put_in_order(self) noexcept nogil:
-        """Makes the items. Returns False if memory is lacking."""
+    cdef int grow(self, size_t size) except -1:
+        cdef Block new = Block(NULL, size)
+        if self.text.size >= MIN_MAPPED_BYTES:
+            new.data = <char*>mremap(self.text.data, self.text.size, size, MREMAP_MAYMOVE)
+            if new.data == MAP_FAILED:
+                raise MemoryError
+        else:
+            allocate(&new, size, 0)
+            if self.size:
+                memcpy(new.data, self.text.data, self.size)
+            release(&self.text)
+        self.text = new
+        return 0
+
+    cdef inline void expect_more(self) noexcept:
+        """Has the kernel provide the next pages for entries in one call, which is quicker than a fault for each."""
+        cdef Py_ssize_t start = self.size - self.size % POPULATED_BYTES + POPULATED_BYTES
+        if start > self.populated and self.text.size >= max(<size_t>start + POPULATED_BYTES, MIN_MAPPED_BYTES):
+            madvise(self.text.data + start, POPULATED_BYTES, MADV_POPULATE_WRITE)
+            self.populated = start
+
+    cdef void put_in_order(self) noexcept nogil:
         cdef Py_ssize_t at
-        cdef Text entry = self.data
-        self.items = <Item*>PyMem_RawMalloc(self.count * sizeof(Item))
-        cdef Item* spare = <Item*>PyMem_RawMalloc(self.count * sizeof(Item))
-        cdef bint has_memory = self.items != NULL and spare != NULL
-        if has_memory:
-            for at in range(self.count):
-                self.items[at] = Item(word_at(entry), entry)
-                entry += strlen(<char*>entry) + 1
-            sort(self.items, spare, self.count, 0)
-        PyMem_RawFree(spare)
-        return has_memory
+        cdef Item* items = <Item*>self.order.data
+        cdef Text entry = <Text>self.text.data
+        if self.order.size >= MIN_MAPPED_BYTES:
+            madvise(self.order.data, self.order.size, MADV_POPULATE_WRITE)
+            madvise(self.spare.data, self.spare.size, MADV_POPULATE_WRITE)
+        for at in range(self.count):
+            items[at] = Item(word_at(entry), entry)
+            entry += strlen(<char*>entry) + 1
+        sort(items, <Item*>self.spare.data, self.count, 0)
+        release(&self.spare)
 
     def pieces(self):
         """Yields the entries in order. Call it only once."""
         cdef Py_ssize_t at, each, start = 0, used = 0
-        cdef bint has_memory
         cdef char* out
+        allocate(&self.order, self.count * sizeof(Item), 0)
+        allocate(&self.spare, self.count * sizeof(Item), 0)
+        cdef Item* items = <Item*>self.order.data
         if self.size > MAX_BYTES_WITH_GIL:
             with nogil:
-                has_memory = self.put_in_order()
+                self.put_in_order()
         else:
-            has_memory = self.put_in_order()
-        if not has_memory:
-            raise MemoryError
+            self.put_in_order()
         for at in range(self.count):
             if at + PREFETCHED_ITEMS < self.count:
-                __builtin_prefetch(self.items[at + PREFETCHED_ITEMS].entry)
-                __builtin_prefetch(<void*>(<size_t>self.items[at + PREFETCHED_ITEMS].entry + 64))
-            self.items[at].word = strlen(<char*>self.items[at].entry) + 1  # the word is free now
-            used += self.items[at].word
+                __builtin_prefetch(items[at + PREFETCHED_ITEMS].entry)
+                __builtin_prefetch(<void*>(<size_t>items[at + PREFETCHED_ITEMS].entry + 64))
+            items[at].word = strlen(<char*>items[at].entry) + 1  # the word is free now
+            used += items[at].word
             if used >= CHUNK_BYTES or at == self.count - 1:
                 piece = PyBytes_FromStringAndSize(NULL, used)
                 out = PyBytes_AS_STRING(piece)
                 for each in range(start, at + 1):
-                    memcpy(out, self.items[each].entry, self.items[each].word)
-                    out += self.items[each].word
+                    memcpy(out, items[each].entry, items[each].word)
+                    out += items[each].word
                 start, used = at + 1, 0
                 yield piece
