@@ -5,7 +5,6 @@ The log is replayed on a spare machine, because watchers and locks must not see 
 
 from __future__ import annotations
 
-import random
 from contextvars import Context
 
 from raftfast.core.member import Member, Origin
@@ -17,6 +16,13 @@ from raftfast.statemachine import Replacement
 
 from .digests import hash_of
 from .interfaces import Spare
+
+
+class _NoChance:
+    """The `RandomSource` of a member that only applies its log, and so never uses an election timer."""
+
+    def random(self) -> float:
+        return 0.0
 
 
 def reload_state(
@@ -32,7 +38,7 @@ def reload_state(
     machine = spare.machine
     restored = restore_state(storage, app_of(conf), machine, member.config, lambda: member.closed)
     restored.replacement.complete()
-    reader = Member(origin, member.config, random.Random(0), new_id, machine, restored.sessions, now=0.0)
+    reader = Member(origin, member.config, _NoChance(), new_id, machine, restored.sessions, now=0.0)
     reader.raft.commit_index = min(index, reader.raft.log.last_index)
     while reader.raft.last_applied < reader.raft.commit_index:
         if member.closed:
