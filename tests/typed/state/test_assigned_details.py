@@ -38,6 +38,14 @@ class Guarded(Animal):
 
 
 @dataclass
+class Bowl:
+    meals: list[int] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.uses = 0
+
+
+@dataclass
 class Unstorable(Animal):
     call: range = range(1)
 
@@ -109,8 +117,11 @@ class Zoo(State):
     model: Model | None = None
     models: list[Model]
     old_models: list[Model]
+    bowls: list[Bowl]
+    old_bowls: list[Bowl]
     grid: list[list[int]]
     tasks: list[Task]
+    task_rows: LargeDict[int, Task]
     last: Task | None = None
     head: Commit | None = None
     pair: Pair | None = None
@@ -164,6 +175,9 @@ def test_assignment_takes_what_a_snapshot_keeps(line: str, check: str) -> None:
         ("x = Fish(); vars(x)['age'] = 3; s.school = frozenset([x]); s.pool = s.school", "min(s.pool).age == 3"),
         ("s.school = frozenset([Fish(Status.PAID)])", "type(min(s.school).name) is str"),
         ("x = Animal(meals=defaultdict(int)); x.age = 3; s.pet = x", "(s.pet.age, type(s.pet.meals)) == (3, dict)"),
+        ("s.bowls.append(Bowl()); s.bowls[0].uses += 1; s.old_bowls = s.bowls", "s.old_bowls[0].uses == 1"),
+        ("s.bowls.append(Bowl()); s.bowls[0].uses = [1]; s.old_bowls = s.bowls", "s.old_bowls[0].uses == [1]"),
+        ("s.bowls.append(Bowl()); s.old_bowls = s.bowls; s.bowls[0].uses = 1; s.bowls = []", "not s.old_bowls[0].uses"),
         ("s.pet = REX", "s.pet == REX and s.pet.tags is not REX.tags"),
         ("s.now = [TOM]", "s.now[0].age == 3 and s.now[0] is not TOM"),
         ("s.grid = GRID; s.grid[0][0] = 1", "s.grid == [[1], [0]]"),
@@ -199,6 +213,13 @@ def assert_on_all_members(zoo: Zoo, check: str) -> None:
 def test_wrong_type_is_still_refused(line: str, error: str) -> None:
     with pytest.raises(TypeError, match=error):
         after(line)
+
+
+@pytest.mark.medium
+def test_linked_row_loses_only_its_constant() -> None:
+    add = "s.task_rows[{0}] = Task([s.task_rows[n] for n in range({0})[-2:]], tags=NO_TAGS)"
+    zoo = after(*map(add.format, range(50)), "s.task_rows[48].tags.append('x')")
+    assert (zoo.task_rows[49].needs[1].tags, NO_TAGS) == (["x"], [])
 
 
 def test_old_log_gives_the_results_that_it_gave() -> None:

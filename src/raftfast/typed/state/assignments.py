@@ -26,13 +26,13 @@ from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form
 from raftfast.typed.values.losses import shapes_inside
 from raftfast.typed.values.outlines import alternative_for, outline_at, part_of
 from raftfast.typed.values.pieces import codec_of
-from raftfast.typed.values.shapes import DictLike, Refused
+from raftfast.typed.values.shapes import ABSENT, DictLike, Refused
 from raftfast.typed.values.singles import is_plain_value
 from raftfast.typed.values.walk_kinds import Kind, Path
 from raftfast.version import since
 
 from . import dispatch
-from .copies import copy_of_constant, detailed_copy, loses_nothing, plain_copy, written
+from .copies import copy_of_constant, copy_without_details, detailed_copy, loses_nothing, plain_copy, written
 from .inspection import Inspection, has_enum, with_keys
 from .nesting import Recursion, is_tree, recursion_of
 from .plan import Plan
@@ -74,9 +74,12 @@ class Assignments:
         is_field = any(each is value for each in fields.values())
         is_large = isinstance(value, DictLike)
         given = dict(value.items()) if type(value) is defaultdict or (is_large and self._keeps_details) else value
-        is_plain = not self._keeps_details or ((is_field or is_large) and loses_nothing(form.shape, given))
-        if is_field or is_large:
-            new = form.codec.copy(given, MAX_STORED_DEPTH) if is_plain else detailed_copy(self._plan, form.shape, given)
+        has_details = False
+        if (is_field or is_large) and not self._keeps_details:
+            new = form.codec.copy(given, MAX_STORED_DEPTH)
+        elif is_field or is_large:
+            if has_details := (new := copy_without_details(self._plan, form.shape, given)) is ABSENT:
+                new = detailed_copy(self._plan, form.shape, given)
         elif self._keeps_details and not is_tree(form.shape, given):
             new = self._inspected(form, given, fields[name])
         elif self._is_usual(outline, value, fields):  # the result must not depend on `originals`
@@ -89,7 +92,7 @@ class Assignments:
                 self._is_end_due = True
                 executor.after = partial(self._end_command, executor.after)
             self.originals[name] = value
-            if not is_plain:
+            if has_details:
                 self._texts[name] = self._text(name, value), self._text(name, new)
         return new
 

@@ -7,11 +7,12 @@ from functools import partial
 from typing import Any
 
 from raftfast.typed.values import codec, walk
+from raftfast.typed.values.derived import has_scalars
 from raftfast.typed.values.describing import Undescribable
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, parsed
 from raftfast.typed.values.outlines import outline_of
 from raftfast.typed.values.pieces import PIECE_BYTES, PieceWriter, codec_of
-from raftfast.typed.values.shapes import Refused, Shape
+from raftfast.typed.values.shapes import ABSENT, Refused, Shape
 from raftfast.typed.values.walk_kinds import Kind
 from raftfast.version import since
 
@@ -62,6 +63,22 @@ def loses_nothing(shape: Shape, value: Any, *, may_split: bool = False) -> bool:
     return all(each.kind != Kind.UNION for _, each, _ in found.odd) and all(
         loses_nothing(inner.shape, key) for inner, key in keys
     )
+
+
+def copy_without_details(plan: Plan, shape: Shape, value: Any) -> Any:
+    """Returns what `plain_copy` does, or ABSENT if that loses something. Derived attributes are seldom lost."""
+    if loses_nothing(shape, value):
+        return plain_copy(shape, value)
+    if not is_tree(shape, value):
+        return ABSENT
+    outline, found = outline_of(shape), walk.Walk()
+    found.visit(outline, (), value)
+    if found.shared or found.odd or found.keyed:
+        return ABSENT
+    copy = plain_copy(shape, value)
+    if found.has_objects:
+        return ABSENT if plan.derived.changed(plan.derived.of(found, found.first), outline, (), copy) else copy
+    return copy if has_scalars(outline, (), copy, found.attributes) else ABSENT
 
 
 def detailed_copy(plan: Plan, shape: Shape, value: Any) -> Any:

@@ -39,8 +39,21 @@ _IN_KEY = "keys()"
 class Inspection:
     """Serves one value, which does not change until `finish`."""
 
-    def __init__(self, plan: Plan, copy: Callable[[Shape, Any], Any], shape: Shape, value: Any, old: Any) -> None:
-        """Raises Refused for a wrong type. `copy` copies a constant. `old` is the present value of the field."""
+    def __init__(
+        self,
+        plan: Plan,
+        copy: Callable[[Shape, Any], Any],
+        shape: Shape,
+        value: Any,
+        old: Any,
+        *,
+        converts: bool = True,
+    ) -> None:
+        """Raises Refused for a wrong type. `copy` copies a constant. `old` is the present value of the field.
+
+        Unless it `converts`, it replaces only the constants.
+        """
+        self._converts = converts
         self._classes = plan.classes
         self._constants = plan.constants.by_id
         self._copy = copy
@@ -71,7 +84,7 @@ class Inspection:
                 return self._look_at_rivals(outline, value, way)
             outline = only
         if outline.kind <= Kind.CLOSED or not _fits(outline, value):
-            change = _checked_whole(outline, value)
+            change = _checked_whole(outline, value, self._converts)
         else:
             key = id(value), outline, way
             if key not in self._seen:
@@ -101,7 +114,7 @@ class Inspection:
                     errors.append(refused)
         if errors and not changes:
             raise max(errors, key=lambda each: len(each.path))
-        return changes[0] if changes else _checked_whole(union, value)
+        return changes[0] if changes else _checked_whole(union, value, self._converts)
 
     def _look_into(self, outline: Any, value: Any, way: _Way) -> _Change:
         if value is self._old:
@@ -131,7 +144,7 @@ class Inspection:
         except Refused as refused:
             refused.path += [] if where is None else [where]
             raise
-        if isinstance(value, defaultdict):
+        if self._converts and isinstance(value, defaultdict):
             self.defaultdicts.append(value)
         elif not (changes or new_keys):
             return None
@@ -146,7 +159,7 @@ class Inspection:
             return outline.shape.adapter.fill(value if is_alike else shallow_copy(value), parts | new) if new else value
         if isinstance(value, tuple):
             return tuple.__new__(type(value), starmap(new.get, enumerate(value))) if new else value
-        if isinstance(value, defaultdict):
+        if self._converts and isinstance(value, defaultdict):
             value = dict(value)
         for step, part in new.items():
             value[step] = part
@@ -162,15 +175,14 @@ def _fits(outline: walk.Outline, value: Any) -> bool:
     return isinstance(value, outline.cls) and (outline.kind != Kind.FIXED or len(value) == len(outline.parts))
 
 
-def _checked_whole(outline: walk.Outline, value: Any) -> _Change:
+def _checked_whole(outline: walk.Outline, value: Any, converts: bool) -> _Change:
     """Leaves a single value, or one of another class than its hint, to the codec. Raises Refused."""
     if type(value) is str is outline.cls and outline.kind == Kind.SINGLE:
         return None
     codec = codec_of(outline.shape)
     codec.encode(value, MAX_STORED_DEPTH)
-    if has_enum(outline.shape) and isinstance(new := codec.copy(value, MAX_STORED_DEPTH), Enum) and new is not value:
-        return lambda: new
-    return None
+    new = codec.copy(value, MAX_STORED_DEPTH) if converts and has_enum(outline.shape) else value
+    return (lambda: new) if new is not value and isinstance(new, Enum) else None
 
 
 def _parts_of(outline: Any, value: Any) -> Iterable[tuple[Any, walk.Outline, Any]]:

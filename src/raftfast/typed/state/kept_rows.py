@@ -10,6 +10,7 @@ Each member makes a text of such a value again in its own time, once a copy can'
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from typing import Any, TypeAlias
@@ -20,13 +21,16 @@ from raftfast.typed.large_dict.row_types import Kept
 from raftfast.typed.values import walk
 from raftfast.typed.values.derived import Derived, LiveRecords
 from raftfast.typed.values.outlines import outline_at
+from raftfast.typed.values.shapes import Refused
 from raftfast.typed.values.walk_kinds import Kind
 from raftfast.version import since
 
 from .assignments import converted
 from .caches import Caches
 from .copies import copy_of_constant, plain_copy
+from .inspection import Inspection
 from .kept_causes import KeptWatch, special_container
+from .nesting import is_tree
 from .plan import ClusterSchema, Plan
 from .sharing import Sharing
 
@@ -164,10 +168,14 @@ class KeptRows:
         return _OBJECT
 
     def _without_constants(self, pages: _RowPages, value: Any) -> Any:
-        if not pages.can_write(value):
-            return deep_copy(value, pages.row_format.opened)
-        copy = partial(copy_of_constant, self._plan) if self._forms.level >= since.ASSIGNED_DETAILS else plain_copy
-        return self._plan.constants.replace_in(pages.row_format.outline, value, copy)
+        outline, keeps_details = pages.row_format.outline, self._forms.level >= since.ASSIGNED_DETAILS
+        copy = partial(copy_of_constant, self._plan) if keeps_details else plain_copy
+        if (not keeps_details or is_tree(outline.shape, value)) and pages.can_write(value):
+            return self._plan.constants.replace_in(outline, value, copy)
+        if keeps_details:
+            with suppress(Refused):  # no hint leads to the constants in a value of a wrong type
+                return Inspection(self._plan, copy, outline.shape, value, None, converts=False).finish()
+        return deep_copy(value, pages.row_format.opened)
 
     def _review(self, name: str, pages: _RowPages, count: int) -> None:
         """Tests about so many kept rows in turn, and makes those live that their text would give back."""
