@@ -62,6 +62,7 @@ from fixed_rate_process import (
     ORDINARY_RECORDS,
     LoadedCounterMember,
     LoadedDictMember,
+    LoadedIndexedMember,
     LoadedLargeDictMember,
     LoadedMember,
     LoadedQueueMember,
@@ -136,6 +137,7 @@ KINDS = {
     "queues": Kind("a shared queue each", LoadedQueueMember, int, 100_000),
     "large": Kind("a `LargeDict`, plain dataclasses", LoadedLargeDictMember, User, 10_000_000),
     "large-order": Kind("a `LargeDict`, orders", LoadedLargeDictMember, Order, 10_000_000, order, UpdatedOrder),
+    "large-indexed": Kind("a `LargeDict`, orders with two indexes", LoadedIndexedMember, Order, 3_300_000, order),
     "large-union": Kind(
         "a `LargeDict`, a union of pydantic models",
         LoadedLargeDictMember,

@@ -251,6 +251,12 @@ class LoadedLargeDictMember(LoadedMember, LargeDictMember):
         return await asyncio.to_thread("".join, self.node.digest_steps())
 
 
+class LoadedIndexedMember(LoadedLargeDictMember):
+    """Writes orders that have two indexes."""
+
+    is_indexed = True
+
+
 class UpdatedMember(LoadedLargeDictMember):
     """Writes orders before, during and after an update."""
 

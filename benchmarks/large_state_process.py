@@ -285,6 +285,7 @@ class DictMember(Member):
 
 class StateMember(Member):
     container: Any = dict
+    is_indexed = False
 
     async def open(self) -> None:
         kind: Any = self.setup.record
@@ -292,6 +293,9 @@ class StateMember(Member):
 
         class Directory(raftfast.State):
             users: self.container[key_kind, kind]
+            if self.is_indexed:
+                by_name = raftfast.Index("users", "name", "placed")
+                by_total = raftfast.Index("users", "total")
 
             @raftfast.command
             def put(self, key: key_kind, record: kind) -> None:
