@@ -72,7 +72,6 @@ def table(records: int) -> Iterator[list[str]]:
 
     jobs: dict[str, Callable[[], object]] = {
         "a command changes one record": applying(Shop.pay.encode("order:0")),
-        "a page of 50 records, by number": lambda: [shop.orders[f"order:{records - n}"] for n in range(1, 51)],
         "the 50 newest records": lambda: list(islice(reversed(shop.orders.items()), 50)),
         f"a command changes a set of {BUCKET} numbers": applying(Shop.flip.encode(0, 0)),
         "a command changes a set of 20,000 numbers": applying(Shop.flip.encode(1, 0)),

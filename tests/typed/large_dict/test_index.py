@@ -543,6 +543,17 @@ assert s.index.keys(-1, limit=None) == [3, 5, 100]
     assert vars(kind) == before
 
 
+def test_a_row_that_was_looked_up_may_bypass_setattr(compared: list[int]) -> None:
+    line = """
+for n in range(100): s.rows[n] = Order("a", n); s.index.count()
+order = s.rows[3]; s.index.count(); order.customer = "b"
+for n in range(100, 200): s.rows[n] = Order("a", n); s.index.count()
+vars(order)["total"] = -1
+assert s.index.keys(-1, limit=None) == [3]
+"""
+    assert member(int, Order, "total", line=line).index.rank(3) == 0
+
+
 def test_a_query_reads_no_other_row(monkeypatch: pytest.MonkeyPatch) -> None:
     state = member(int, int, "value", line="s.rows.update({n: n for n in range(1000)})")
     decoded = []

@@ -26,7 +26,7 @@ class Watch:
     """Serves one command and one `LargeDict`."""
 
     def __init__(self, records: Iterable[RecordShape], names: tuple[str, ...], used: dict[Any, bool]) -> None:
-        """`used` gets the keys of a record once that has changed. The record is then no longer watched."""
+        """`used` gets the keys of a record once that has changed. It then counts as read, and is not watched."""
         kinds = [each.kind for each in records if _has_plain_fields(each.kind, names)]
         self._frozen = set(filter(is_frozen, kinds))
         self._kinds = set(filter(_can_report, kinds)) - self._frozen
@@ -50,7 +50,7 @@ class Watch:
         """Takes any object whose attributes have changed."""
         if (found := self._watched.pop(id(record), None)) is not None:
             for key in found[1]:
-                self._used.setdefault(key, False)
+                self._used[key] = True
 
     def close(self) -> None:
         """Drops the records, and gives the classes their own methods back."""
