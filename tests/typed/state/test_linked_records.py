@@ -354,3 +354,25 @@ def test_partial_with_a_mutable_argument_is_no_factory() -> None:
     state = run(state_with(items=list[dict[str, Any]])(), "s.items.append(defaultdict(partial(list, s.items)))")
     with pytest.raises(SnapshotError, match="whose factory may use a variable"):
         text_of(state)
+
+
+# -- damage ------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        {"again": 1},
+        {"first": {"again": 1}, "rest": []},
+        {"first": {"again": 1}, "rest": [{"number": 2, "list": []}]},
+        {"first": {"again": 1}, "rest": [{"number": 1, "again": 1}]},
+        {"first": {"again": 1}, "rest": [{"number": 1, "set": [{"again": 1}]}]},
+        {"number": 1, "tuple": [{"again": 1}]},
+        {"number": 1, "frozenset": [{"again": 1}]},
+    ],
+    ids=json.dumps,
+)
+def test_impossible_links_raise_snapshot_error(value: Any) -> None:
+    text = json.dumps({"tasks": [], "#": [["item", ["tasks"], 0, value]]}, separators=(",", ":"))
+    with pytest.raises(SnapshotError):
+        state_with(tasks=list[Task])().restore([text.encode()])

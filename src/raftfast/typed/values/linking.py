@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from graphlib import TopologicalSorter
 from operator import itemgetter
 from typing import Any, TypeAlias, final
 
@@ -92,12 +93,14 @@ class Linker:
         (promise.value,) = _values(promise.parts)
 
     def finish(self, derive: Callable[[list[Any]], object]) -> None:
-        """Completes all values. Raises what hashing one of their keys raises.
+        """Completes all values. Raises what hashing a key raises, and ValueError if a tuple would contain itself.
 
         `derive` gets the values with the parts first, to run the code of records. A hash may need what that sets.
         """
         ordered = self._in_order()
         unfinished = [each for each in ordered if each.fill is not None]
+        holders = {each: [part for part in each.parts if type(part) is Pending] for each in unfinished}
+        TopologicalSorter({each: parts for each, parts in holders.items() if parts}).prepare()
         self._pending.clear()
         self.waits = False
         _settle(unfinished)
