@@ -17,7 +17,7 @@ CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _MAX_UNLINKED = 30
 """So many records in a chain leave `deepcopy` enough of the stack."""
 
-_RANKS = {tuple: 1, frozenset: 2}
+_RANKS: dict[type, int] = {tuple: 1, frozenset: 2}
 """A hash may read other records, then tuples, and then frozensets. So a copy gets those before its other parts."""
 
 _SCALARS = {type(None), bool, int, float, str, type}

@@ -6,8 +6,8 @@ turns out to be no data is dropped together with all that only it leads to.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
+from collections import defaultdict, deque
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -21,6 +21,9 @@ _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 
 _LEAST_DEPTH = 40
 """With no more depth left, a value follows later."""
+
+_ORDERED_DEPTH = 6
+"""Deeper members of a set may have another order in each process. Digests don't depend on it."""
 
 _SHARED_HEIGHT = 4
 """An immutable value of so many levels is described once. A lower one is repeated, as the text of a field would be."""
@@ -114,19 +117,19 @@ class ChainDescriber(Describer):
             self._seen.setdefault(id(value), (value, description))
             self._attributes.append((description, attributes))
 
-    def _order(self, outline: walk.Outline | None, depth: int) -> Callable[[Any], str]:
-        """A member may lead back to its set, so a mutable or deep one counts only with the scalars in its fields."""
-        of_small = super()._order(outline, _SHARED_HEIGHT)
-
-        def order(member: Any) -> str:
+    def ordered(self, members: Iterable[Any], outline: walk.Outline | None, depth: int = MAX_NESTING) -> list[Any]:
+        """A member may lead back to its set. So the scalars of a mutable record come first, and no deep part counts."""
+        groups = defaultdict(list)
+        for member in members:
             record = self._classes.record_of(type(member))
-            if record is None or is_plain_value(type(member)):
-                with suppress(Undescribable):
-                    return of_small(member)
-            parts = record.adapter.values(member).values() if record else member if isinstance(member, tuple) else ()
-            return repr([each for each in parts if type(each) in SCALARS])
-
-        return order
+            parts = () if record is None or is_plain_value(type(member)) else record.adapter.values(member).values()
+            groups[repr([each for each in parts if type(each) in SCALARS])].append(member)
+        ordered = []
+        for key in sorted(groups):
+            with suppress(Undescribable):
+                groups[key] = super().ordered(groups[key], outline, _ORDERED_DEPTH)
+            ordered += groups[key]
+        return ordered
 
 
 def _with_rest(description: Any, rest: list[dict[str, Any]]) -> Any:

@@ -177,7 +177,7 @@ class Describer:
         """Returns None unless the class is described as one of records."""
         if (kind, outline) not in self._records:
             shape = None if issubclass(kind, Enum) or self._is_single(kind) else self._classes.record_of(kind)
-            self._records[kind, outline] = shape and self._place_of(shape, kind, outline)
+            self._records[kind, outline] = None if shape is None else self._place_of(shape, kind, outline)
         return self._records[kind, outline]
 
     def _place_of(self, shape: RecordShape, kind: type, outline: walk.Outline | None) -> _Place:
@@ -279,11 +279,8 @@ class Describer:
         """Returns the members of a set in an order that is the same in each process."""
         ordered = list(members)
         if len(ordered) > 1:
-            ordered.sort(key=self._order(outline, depth))
+            ordered.sort(key=lambda each: repr(Describer(self._classes, self._places).described(each, outline, depth)))
         return ordered
-
-    def _order(self, outline: walk.Outline | None, depth: int) -> Callable[[Any], str]:
-        return lambda member: repr(Describer(self._classes, self._places).described(member, outline, depth))
 
     def subclass(self, value: Any) -> dict[str, Any]:
         """Describes the class of a built-in value. Returns nothing for a base, and for a class that can't be kept."""

@@ -6,7 +6,6 @@ It imports nothing. Only records in the hints, their subclasses, and the functio
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable
 from enum import Enum, Flag
 from functools import partial
 from inspect import getattr_static, ismemberdescriptor
@@ -18,9 +17,10 @@ from .describing import BASES, Factory, base_of
 from .encoding import form_of
 from .generics import with_arguments
 from .library_types import SECRET
-from .linking import Linker, Pending
+from .linking import Linker, Pending, refill, with_content
 from .outlines import attributes_of, outline_of, part_of, possible
-from .records import RecordShape, run_or_warn
+from .record_code import RecordCode
+from .records import RecordShape
 from .shapes import ABSENT, DictLike, Malformed, Unreadable, shown
 from .walk_kinds import SCALARS, Kind
 
@@ -39,6 +39,7 @@ class DetailReader:
         self._outlines = outlines
         self._keys: dict[int, tuple[Any, list[Any]]] = {}
         self._generics: dict[str, type] = {}
+        self._code = RecordCode(classes, self._keep_attributes)
         self._linker = Linker()
         self._numbered: dict[int, Any] = {}
         self._open: set[int] = set()
@@ -47,8 +48,6 @@ class DetailReader:
         """By its number, the stand-in and the hint of each value that was needed before it existed."""
         self._underived: set[int] = set()
         """The records whose code must wait for the linker."""
-        self._undo: dict[int, tuple[Callable[[], object], list[Any], bool]] = {}
-        """For each value that the code of a record may have changed, the result of `_undoing`."""
         self._moved: dict[str, Any] = {}
         """The new first place of each shared value whose first place was in a field that this program has deleted."""
         self._shared: set[int] = set()
@@ -66,8 +65,8 @@ class DetailReader:
             for kind, path, *data in sorted(details, key=lambda detail: _ORDER.get(detail[0], len(_ORDER))):
                 self._apply(kind, path, data)
             for _, record in sorted(self._outdated.values(), key=lambda each: each[0]):
-                self._derive(record)
-            self._undo_all()
+                self._code.run(record)
+            self._code.undo()
             for value, name, attribute in self._attributes:
                 self._set_attribute(_final(value), name, _final(attribute))
         except Unreadable:
@@ -103,7 +102,7 @@ class DetailReader:
             self._put(self._fields, path, self._whole(*data))
         else:
             new = self._empty(base_of(value), *data)
-            self._put(self._fields, path, _filled(new, base_of(value), value))
+            self._put(self._fields, path, with_content(new, base_of(value), value))
 
     def _add(self, kind: str, name: str, *data: Any) -> None:
         outline = self._outlines.get(name)
@@ -140,12 +139,12 @@ class DetailReader:
 
     def _replace_keys(self, path: list[Any], value: Any, keys: list[Any]) -> None:
         self._keys.pop(id(value), None)
-        self._undo_all()
+        self._code.undo()
         if isinstance(value, dict):
             base: Any = OrderedDict if isinstance(value, OrderedDict) else dict
             items = dict(zip(keys, base.values(value), strict=True))
             base.clear(value)
-            _filled(value, dict, items)
+            with_content(value, dict, items)
         elif isinstance(value, set):
             set.clear(value)
             set.update(value, keys)
@@ -254,47 +253,9 @@ class DetailReader:
         else:  # before Python 3.13, `object.__setattr__` refuses a msgspec struct
             vars(value)[name] = attribute
 
-    def _derive(self, record: Any) -> None:
-        """Runs the code that gives a record its attributes, and undoes what that does to the fields.
-
-        All records may lead to each other. So the parts of those that an earlier call has met wait for `_undo_all`.
-        """
-        shape: Any = self._classes.record_of(type(record))
-        steps = {}
-        left = [record]
-        while left:
-            value = left.pop()
-            if type(value) not in SCALARS and id(value) not in steps:
-                is_new = id(value) not in self._undo
-                if is_new:
-                    self._undo[id(value)] = self._undoing(value)
-                steps[id(value)], parts, is_record = self._undo[id(value)]
-                if is_new or value is record or not is_record:
-                    left += parts
-        run_or_warn(shape.name, shape.adapter.derive, record, shape.adapter.values(record))
-        for step in steps.values():
-            step()
-
-    def _undo_all(self) -> None:
-        for step, _, _ in self._undo.values():
-            step()
-        self._undo.clear()
-
-    def _undoing(self, value: Any) -> tuple[Callable[[], object], list[Any], bool]:
-        """Returns a function that gives a value its present parts again, those parts, and whether it is a record."""
-        if (shape := self._classes.record_of(type(value))) is not None:
-            fields = shape.adapter.values(value)
-            if id(value) in self._shared:  # its first place has given it its attributes
-                self._attributes[:0] = [(value, *each) for each in attributes_of(shape, value).items()]
-            is_whole = all(each is not ABSENT for each in fields.values())
-            return partial(shape.adapter.fill, value, fields) if is_whole else lambda: value, [*fields.values()], True
-        base = base_of(value)
-        if base is dict:
-            return partial(_refill, value, dict, dict(value)), [*dict.keys(value), *dict.values(value)], False
-        if base in (list, set, deque):
-            content = set(value) if base is set else list(value)  # a set keeps the hashes
-            return partial(_refill, value, base, content), list(content), False
-        return lambda: value, list(value) if base in _CONTAINERS else [], False
+    def _keep_attributes(self, shape: RecordShape, record: Any) -> None:
+        if id(record) in self._shared:  # its first place has given it its attributes
+            self._attributes[:0] = [(record, *each) for each in attributes_of(shape, record).items()]
 
     # ------------------------------------------------------------------ descriptions
 
@@ -311,10 +272,8 @@ class DetailReader:
     def _derive_linked(self, values: list[Any]) -> None:
         for record in values:
             if id(record) in self._underived:
-                self._derive(record)
-        for value in values:  # the linker may fill them again
-            if id(value) in self._undo:
-                self._undo.pop(id(value))[0]()
+                self._code.run(record)
+        self._code.undo(values)  # the linker may fill them again
 
     def _built(self, description: Any, outline: walk.Outline | None = None) -> Any:
         """Returns a value or a `Pending`. Neither is complete while the linker waits."""
@@ -433,7 +392,7 @@ class DetailReader:
         parts = [values[name] if name in values else each.missing() for name, each in shape.fields.items()]
         record = self._linker.filled(empty, partial(_with_fields, shape, empty), parts)
         if shape.adapter.derive is not None:
-            self._underived.add(id(record)) if self._linker.waits else self._derive(record)
+            self._underived.add(id(record)) if self._linker.waits else self._code.run(record)
         return self._closed(description, record)
 
     def _built_in(self, description: dict[str, Any], outline: walk.Outline | None) -> Any:
@@ -445,7 +404,7 @@ class DetailReader:
         if base not in _CONTAINERS:
             if type(plain := self._built(stored)) is not base:
                 raise Malformed("has a value that does not fit")
-            return self._closed(description, _filled(value, base, plain))
+            return self._closed(description, with_content(value, base, plain))
         empty = None if base in (tuple, frozenset) else value
         self._opened(description, empty)
         if base is dict:
@@ -481,20 +440,6 @@ def _default(classes: Classes, description: Any) -> Any:
     return fields[""]
 
 
-def _filled(empty: Any, base: Any, content: Any) -> Any:
-    """Returns a value with this content, past the methods of a subclass. It is `empty` itself if that is mutable."""
-    if isinstance(empty, OrderedDict):
-        for key, item in content.items():
-            OrderedDict.__setitem__(empty, key, item)
-    elif base in (dict, set):
-        base.update(empty, content)
-    elif base in (list, deque):
-        base.extend(empty, content)
-    else:
-        return base.__new__(type(empty), content)
-    return empty
-
-
 def _final(value: Any) -> Any:
     return value.value if type(value) is Pending else value
 
@@ -509,13 +454,8 @@ def _with_parts(value: Any, base: Any, parts: list[Any]) -> Any:
         return base.__new__(type(value), parts)
     half = len(parts) // 2
     content = dict(zip(parts[:half], parts[half:], strict=True)) if base is dict else parts
-    _refill(value, base, set(content) if base is set else content)
+    refill(value, base, set(content) if base is set else content)
     return value
-
-
-def _refill(container: Any, base: Any, content: Any) -> None:
-    (OrderedDict if isinstance(container, OrderedDict) else base).clear(container)
-    _filled(container, base, content)
 
 
 def _as_text(description: Any) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from graphlib import TopologicalSorter
 from operator import itemgetter
@@ -139,3 +140,23 @@ def _settle(values: list[Pending]) -> bool:
 
 def _values(parts: list[Any]) -> list[Any]:
     return [each.value if type(each) is Pending else each for each in parts]
+
+
+def with_content(empty: Any, base: Any, content: Any) -> Any:
+    """Returns a value with this content, past the methods of a subclass. It is `empty` itself if that is mutable."""
+    if isinstance(empty, OrderedDict):
+        for key, item in content.items():
+            OrderedDict.__setitem__(empty, key, item)
+    elif base in (dict, set):
+        base.update(empty, content)
+    elif base in (list, deque):
+        base.extend(empty, content)
+    else:
+        return base.__new__(type(empty), content)
+    return empty
+
+
+def refill(container: Any, base: Any, content: Any) -> None:
+    """Gives a mutable container this content in place of its own."""
+    (OrderedDict if isinstance(container, OrderedDict) else base).clear(container)
+    with_content(container, base, content)

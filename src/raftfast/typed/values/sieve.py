@@ -71,7 +71,8 @@ class _Hints:
     def __init__(self, shape: Shape) -> None:
         shapes = {shape, *shapes_inside(shape)}
         records = {each: shapes_inside(each) for each in shapes if isinstance(each, RecordShape)}
-        nesting = {each for each in shapes if isinstance(each, JsonShape) or each in records.get(each, ())}
+        nesting: set[Shape] = {each for each, inside in records.items() if each in inside}
+        nesting.update(each for each in shapes if isinstance(each, JsonShape))
         self.nests = bool(nesting)
         """Whether a value may be swollen or contain itself."""
         self.nests_immutably = any(_nests_immutably(outline_of(each)) for each in nesting)
@@ -104,7 +105,7 @@ class _Hints:
 
         def key_of(part: Any) -> Any:
             kind = type(part)
-            if kind is str or kind is int:
+            if kind in (str, int, bytes):
                 return part
             if id(part) not in known:
                 if len(numbers) > most:

@@ -320,7 +320,7 @@ class Survey:
         `is_swollen` takes a deep and large value with the number of its parts. Unless it `asks_always`, the compiled
         twin takes the answer for False if no part has a second reference.
         """
-        self._parts_of = cache(parts_of)
+        self._parts_of: Callable[[type], Any] = cache(parts_of)
         self._is_swollen = is_swollen
         self._known: dict[int, tuple[Any, int, int, int]] = {}
         """By `id`, values with the result of `_measure`."""
