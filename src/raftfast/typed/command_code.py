@@ -115,8 +115,8 @@ def _read(state: State) -> _Commands:
             if local_use and not (version or command.is_vouched_for):
                 found.refusals[name] = (
                     f"{plan.name}.{name} uses {local_use}, which differs between members and in a replay: pass the "
-                    "value as an argument, keep the counter in a field, or sort the set. If it can reach neither the "
-                    "state nor the result, use @command(deterministic=True)"
+                    "value as an argument, keep the counter in a field, sort the set, or define the class in a "
+                    "module. If it can reach neither the state nor the result, use @command(deterministic=True)"
                 )
     for source, scope in reach.functions.items():
         with files.attempt("the classes that a command makes"):

@@ -278,6 +278,10 @@ def test_part_that_cannot_be_read_is_named_once_and_the_rest_is_checked(shop, pa
         assert change.part == changed
 
 
+def test_clock_is_found_beside_a_call_that_cannot_be_read(shop) -> None:
+    assert len(refuse_nondeterministic(shop("looped()\nself.value = time.time()", top=UNREADABLE.format(1))())) == 1
+
+
 def test_class_without_source_is_left_alone() -> None:
     names: dict[str, Any] = {}
     text = (

@@ -114,11 +114,28 @@ def test_module_that_only_the_snapshot_names_is_not_imported(runs) -> None:
 
 
 def test_class_that_depends_on_a_variable_is_not_made_from_a_global_of_that_name(runs) -> None:
-    body = "class Late(str):\n def size(self): return n\nself.rows.append(Late())"
+    body = "class Late(str):\n def size(self): return n\nself.rows += [Late()]"
     snapshot = runs.filled("str", body, "n = 5")
     with pytest.raises(SnapshotError, match="define it in a module"):
         runs.restored(snapshot, "str", body, "n = 5")
     assert runs.restored(snapshot, "str", body, "class Late(str): pass").rows == [""]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "class Late(str):\n def size(self): return n\nself.rows.append(Late())",
+        "self.rows[0] = type('Late', (str,), {'size': n})()",
+    ],
+)
+def test_command_that_surely_stores_a_value_of_such_a_class_is_refused(runs, body: str) -> None:
+    with pytest.raises(TypeError, match=r"a class that depends on a variable.* define the class in a module"):
+        runs.start("str", body)
+
+
+def test_command_may_use_such_a_class_for_other_values(runs) -> None:
+    body = "class Late(str):\n def size(self): return n\nlocal = Late()\nself.rows.append(str(Late().size()))"
+    assert runs.restored(runs.filled("str", body), "str", body).rows == ["2"]
 
 
 def test_earlier_name_of_a_class_opens_its_values(runs) -> None:

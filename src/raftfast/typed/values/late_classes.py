@@ -6,7 +6,7 @@ import logging
 import sys
 from collections import namedtuple
 from importlib import import_module
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from raftfast.errors import describe
 
@@ -73,6 +73,6 @@ class LateClasses:
         """Returns a class of plain named tuples with a stored name."""
         if (name, fields) not in self._made:
             module, _, last = name.partition(":")
-            kind = self._made[name, fields] = namedtuple("Made", fields, rename=True, module=module)  # type: ignore[misc]
+            kind = self._made[name, fields] = cast(Any, namedtuple)("Made", fields, rename=True, module=module)
             kind.__name__ = kind.__qualname__ = last
-        return self._made[name, fields]
+        return cast(type, self._made[name, fields])

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import ast
 import symtable
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from raftfast.typed.values.late_classes import Recipe
 
 from .files import Scope, spec_of
 from .scopes import bound_by
-from .syntax import Function, last_name_of
+from .syntax import Function, last_name_of, path_of
 
 _MAKERS = frozenset(
     {"namedtuple", "NamedTuple", "make_dataclass", "make_class", "create_model", "defstruct", "new_class", "type"}
@@ -33,6 +33,25 @@ def modules_of(function: Function, scope: Scope) -> Iterator[str]:
 
 def recipes_of(function: Function, scope: Scope) -> Iterator[Recipe]:
     """Yields the classes that a function makes from globals, from its imports and from its other such classes."""
+    return (recipe for _, _, recipe in _classes_of(function, scope) if recipe)
+
+
+def lost_values_in(function: Function, scope: Scope, is_field: Callable[[ast.AST], bool]) -> Iterator[ast.expr]:
+    """Yields each value that surely goes into a field, although no restore could make its class again."""
+    lost = [(node, target) for node, target, recipe in _classes_of(function, scope) if not recipe]
+    lost = [each for each in lost if last_name_of(each[0]) != "namedtuple"]  # a snapshot has its fields
+    for statement in function.statements if lost else ():
+        match statement:
+            case ast.Assign([place], value) | ast.Expr(ast.Call(ast.Attribute(place, "append" | "add"), [value])):
+                while not is_field(place) and isinstance(place, ast.Attribute | ast.Subscript):
+                    place = place.value
+                called = value.func if is_field(place) and isinstance(value, ast.Call) else None
+                if called and any(called is node or path_of(called) == (target,) for node, target in lost):
+                    yield value
+
+
+def _classes_of(function: Function, scope: Scope) -> Iterator[tuple[ast.AST, str, Recipe | None]]:
+    """Yields the node and the variable of each class that a function makes. It has no recipe if it needs a variable."""
     makers: list[Any] = [each for each in function.nodes if type(each) is ast.ClassDef or _is_maker(each)]
     if not makers:
         return
@@ -51,9 +70,11 @@ def recipes_of(function: Function, scope: Scope) -> Iterator[Recipe]:
             target = getattr(targets.get(node), "id", _UNNAMED)
             statement = f"{target} = {ast.unparse(node)}"
         used = sorted(_globals_in(symtable.symtable(statement, "", "exec")) - {target})
-        if not any(each not in known and (each in function.variables or scope.owner_of(each).outer) for each in used):
+        if any(each not in known and (each in function.variables or scope.owner_of(each).outer) for each in used):
+            yield node, target, None
+        else:
             known[target] = (*dict.fromkeys(line for each in used for line in known.get(each, ())), statement)
-            yield Recipe(name, known[target], target, scope.file.name, scope.file.loaded)
+            yield node, target, Recipe(name, known[target], target, scope.file.name, scope.file.loaded)
 
 
 def _is_maker(node: ast.AST) -> bool:

@@ -21,6 +21,7 @@ from raftfast.typed.values.local_values import is_chance, is_local, is_local_cal
 from .counters import asides_in, assignments_in, is_counter_at
 from .files import Files, is_function
 from .namespaces import SELF, Namespace, is_constant
+from .recipes import lost_values_in
 from .reports import reports_in, timings_in, unread_in
 from .set_order import SetOrder
 from .syntax import Function, changed_in, last_name_of, path_of, root_of, walk
@@ -140,7 +141,8 @@ class Search:
         skipped = reports_in(source, lambda call: self._changes_a_field(call, names))
         if skips_timings:
             labels = [name for name, hint in hints.items() if hint is str]
-            skipped |= timings_in(source, skipped, labels, lambda nodes: self._is_harmless(nodes, names))
+            with self._files.attempt(f"the timers of `{function.__qualname__}`"):  # then they count as clocks
+                skipped |= timings_in(source, skipped, labels, lambda nodes: self._is_harmless(nodes, names))
         nodes = source.without(skipped)
         self._search(summary, nodes, names, source.variables)
 
@@ -150,6 +152,11 @@ class Search:
             return hints.get(node.id) if isinstance(node, ast.Name) else None
 
         summary.uses += map(names.place_of, SetOrder(hint_of).uses_in(nodes))
+        if is_of_state and (place := self._files.place_of(function)):
+            lost = lost_values_in(
+                source, place[0], lambda node: isinstance(node, ast.Attribute) and bool(hint_of(node))
+            )
+            summary.uses += (f"{names.place_of(each)}, a value of a class that depends on a variable" for each in lost)
         for target, statement, counts in assignments_in(source, names):
             if not counts:
                 summary.resets.add(last_name_of(target))
