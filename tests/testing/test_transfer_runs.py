@@ -7,7 +7,7 @@ from broken_rules import detected_if, with_and_without_rule
 
 from raftfast.core.membership import lifecycle
 from raftfast.core.snapshots import receiver
-from raftfast.core.snapshots.outgoing import LinkSpeed
+from raftfast.core.snapshots.link_speed import LinkSpeed
 from scenarios.transfer import Settings, Situation, Transfer
 
 pytestmark = [pytest.mark.medium, pytest.mark.raft_seeds(1)]

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import logging
 from typing import NamedTuple
 
+from .client_programs import digest_of
 from .state.program import Program
 from .values.encoding import Tree
 
@@ -22,10 +22,6 @@ class Programs(NamedTuple):
     """By the name of the member. A member that has not published its program is missing."""
     waits_for: str = ""
     """What the agreement on another program waits for. Empty if all members run the agreed one."""
-
-
-def digest_of(program_text: str) -> str:
-    return hashlib.sha256(program_text.encode()).hexdigest()[:16]
 
 
 def name_of(program: Program) -> str:

@@ -15,7 +15,8 @@ from raftfast.core.orders import Answer
 from raftfast.errors import RaftError, partly_applied
 from raftfast.hot import batch as hot_batch
 
-from .pending import ClientSession, free_capacity
+from .capacity import free_capacity
+from .pending import ClientSession
 
 Deadlines: TypeAlias = dict[Any, float]
 """When the `timeout` of each submitted command ends, by its future. A command is removed only when it is sent."""

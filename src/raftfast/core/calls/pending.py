@@ -12,22 +12,8 @@ from raftfast.core.histogram import Histogram
 from raftfast.core.metadata.session_table import IN_ORDER
 from raftfast.hot import batch as hot_batch
 
+from .capacity import free_capacity
 from .pace import Pace
-
-
-def take_capacity(intake: hot_batch.Intake, count: int, nbytes: int) -> None:
-    """Counts commands or cluster changes against `max_pending` and its bytes, without a look at them (PROTOCOL 6.6).
-
-    The sums are in `intake`, whose `submit` checks and raises them. Only this and `free_capacity` change them too.
-    """
-    intake.count += count
-    intake.nbytes += nbytes
-
-
-def free_capacity(intake: hot_batch.Intake, count: int, nbytes: int) -> None:
-    """Stops counting commands or cluster changes that have ended."""
-    intake.count -= count
-    intake.nbytes -= nbytes
 
 
 class ClientSession:

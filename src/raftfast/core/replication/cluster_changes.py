@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import NamedTuple
 
-from raftfast.core.calls.pending import free_capacity, take_capacity
+from raftfast.core.calls.capacity import free_capacity, take_capacity
 from raftfast.core.calls.proposals import Proposals
 from raftfast.core.context import Context
 from raftfast.core.metadata.entries import NodeForget, NodeInfo, parse_entry

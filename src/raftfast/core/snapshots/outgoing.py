@@ -7,7 +7,6 @@ those that it releases.
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
@@ -166,23 +165,3 @@ class OutgoingSnapshots:
         if self.newest is not None:
             self._retired.append(self.newest)
         self.newest = snapshot
-
-
-class LinkSpeed:
-    """Counts the bytes that a receiver has acknowledged in the last quarter of a node timeout.
-
-    A window of that size keeps a fast link busy, and delays nothing on a slow one for long (PROTOCOL 7, 17.2).
-    """
-
-    def __init__(self) -> None:
-        self._arrivals: deque[tuple[float, int]] = deque()
-        self._bytes = 0
-
-    def on_acknowledged(self, nbytes: int, now: float) -> None:
-        self._arrivals.append((now, nbytes))
-        self._bytes += nbytes
-
-    def recent_bytes(self, now: float, node_timeout: float) -> int:
-        while self._arrivals and now - self._arrivals[0][0] > node_timeout / 4:
-            self._bytes -= self._arrivals.popleft()[1]
-        return self._bytes

@@ -15,7 +15,8 @@ from raftfast.core.member import Member
 from raftfast.core.orders import SnapshotOrder, Transfer
 from raftfast.core.replication.feed_messages import BEGIN, WINDOW_BYTES, module
 from raftfast.core.replication.links import PIECE
-from raftfast.core.snapshots.outgoing import LinkSpeed, OutgoingSnapshot
+from raftfast.core.snapshots.link_speed import LinkSpeed
+from raftfast.core.snapshots.outgoing import OutgoingSnapshot
 from raftfast.messages import AppendEntries
 from raftfast.runtime.snapshots.transfers import SnapshotIO
 from raftfast.runtime.storage import SnapshotCheck

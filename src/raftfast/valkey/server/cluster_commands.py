@@ -14,7 +14,8 @@ from raftfast.records import SLOTS
 from raftfast.valkey.resp.numbers import integer
 from raftfast.valkey.resp.replies import OK, ReplyError, Value, text
 
-from .cluster_slot_commands import checked_change, parse_node_id
+from .cluster_checks import checked_change
+from .cluster_slot_commands import parse_node_id
 from .command import Client, commands
 from .kv.key_commands import indexed
 from .request_parser import Reply

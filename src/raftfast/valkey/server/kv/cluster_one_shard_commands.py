@@ -8,8 +8,8 @@ command that asks for another state is refused. FAILOVER hands over leadership.
 from __future__ import annotations
 
 from raftfast.valkey.resp.replies import OK, ReplyError, Value, text
+from raftfast.valkey.server.cluster_checks import check_state
 from raftfast.valkey.server.cluster_slot_commands import (
-    check_state,
     failover_option,
     parse_node_id,
     parse_slot,
