@@ -14,7 +14,6 @@ import signal
 import threading
 from collections.abc import Awaitable, Callable
 from contextvars import Context
-from opcode import opmap
 from traceback import walk_tb
 from types import FrameType
 from typing import TypeVar
@@ -97,17 +96,9 @@ def stop_in(error: BaseException | None) -> BaseException | None:
         return None
     if any(_is_handler(frame) for frame, _ in walk_tb(error.__traceback__)):
         return error
-    if isinstance(error, SystemExit) or threading.current_thread() is not threading.main_thread():
-        return None
-    return None if _is_from_a_statement(error) and stop_in(error.__context__) is None else error
-
-
-def _is_from_a_statement(error: BaseException) -> bool:
-    """Returns whether `raise` has made an error. Python's own handler of Ctrl-C has no frame by which to know it."""
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    return trace is not None and trace.tb_frame.f_code.co_code[trace.tb_lasti] == opmap["RAISE_VARARGS"]
+    # Python's own handler of Ctrl-C has no frame by which to know it. It runs only in the main thread.
+    in_main_thread = threading.current_thread() is threading.main_thread()
+    return error if in_main_thread and isinstance(error, KeyboardInterrupt) else None
 
 
 def _is_handler(frame: FrameType) -> bool:

@@ -127,7 +127,6 @@ EVERYWHERE = {
     "Exception": raising(ConnectionError),
     "BaseException": raising(Panic),
     "SystemExit": raising(SystemExit),
-    "KeyboardInterrupt": raising(KeyboardInterrupt),
     "GeneratorExit": raising(GeneratorExit),
     "CancelledError": raising(asyncio.CancelledError),
     "group of errors": Ending(raise_group, "Panic: in a group"),
@@ -144,6 +143,7 @@ IN_TASKS = EVERYWHERE | {
     "lost lease after a TaskGroup": Ending(lose_after_group, LOST),
 }
 IN_THREADS = EVERYWHERE | {
+    "KeyboardInterrupt": raising(KeyboardInterrupt),
     "StopIteration": raising(StopIteration),
     "lost lease, unnoticed": Ending(lose, LOST),
 }
@@ -393,25 +393,21 @@ def run_until_exit(folder: Path, kind: str, start: Any, act: Callable[[], object
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-@pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt])
 @pytest.mark.parametrize("start", STARTS)
 @pytest.mark.parametrize("kind", ["worker", "periodic"])
 def test_exit_in_a_task_of_a_function_fails_that_call(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, kind: str, start: Any, error: type[BaseException], loop: str
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, kind: str, start: Any, loop: str
 ) -> None:
-    def act() -> None:
-        raise error
-
     async def check_records() -> None:
         async with Node(tmp_path) as node:
             assert record_of(tables_of(node), "task").errors == (kind == "periodic")
-            assert [error.__name__ in each.error for each in node.queue("jobs", int).failed()] == [True] * (
+            assert ["SystemExit" in each.error for each in node.queue("jobs", int).failed()] == [True] * (
                 kind == "worker"
             )
             assert not node.queue("others", int).failed()
 
-    with pytest.raises(error):
-        run_until_exit(tmp_path, kind, start, act, loop)
+    with pytest.raises(SystemExit):
+        run_until_exit(tmp_path, kind, start, sys.exit, loop)
     assert caplog.text.count(f"the program ends, because the {kind}") == 1
     caplog.clear()
     asyncio.run(check_records())
