@@ -22,7 +22,7 @@ SETTINGS = tuple(get_type_hints(Config))
 """The names of the fields of `Config`."""
 
 _PREFIX = "RAFTFAST_"
-_READ_ELSEWHERE = re.compile(r"(no_extensions|skip|cflags|pure_tests|sim_\w+|\w+_seeds)=.*|seed=\d+")
+_READ_ELSEWHERE = re.compile(r"(no_extensions|skip|replay|cflags|pure_tests|sim_\w+|\w+_seeds)=.*|seed=\d+")
 """Variables of other parts of raftfast, of its build and of its tests."""
 _OF_SERVICE = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_\d+_(TCP|UDP|SCTP)")
 _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://([0-9.]+|\[[0-9a-f:.]+\]):\d+")
