@@ -245,6 +245,17 @@ def test_computed_attribute_reaches_all_members(program) -> None:
     assert changes(program.code(computed, ("rules", '"price"', '"cost"')), first) == [("buy", "Pricer.label")]
 
 
+def test_table_of_a_class_and_a_pattern_reach_their_code(program) -> None:
+    base = "class Rule:\n all = []\n def __init_subclass__(cls): cls.all.append(cls)\n"
+    edits = [
+        ("rules", "LIMIT = 1", f"{base}class Half(Rule):\n @property\n def rate(self): return 50\nLIMIT = 1"),
+        ("state", "TAX, pricer", "TAX, Rule, pricer"),
+        ("state", "self._note(code)", "match Rule.all[0]():\n            case Rule(rate=rate): return rate"),
+    ]
+    first = program.code(*edits)
+    assert changes(program.code(*edits, ("rules", "return 50", "return 40")), first) == [("buy", "Half.rate")]
+
+
 def test_digests_of_source_are_equal_whatever_a_process_has_loaded_or_read(program, monkeypatch) -> None:
     first = json.loads(program.code().text)[1]
     monkeypatch.setenv("TEST_FEE", "2")

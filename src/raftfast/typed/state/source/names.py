@@ -92,6 +92,8 @@ def definitions_in(files: Files, value: Any) -> list[Any]:
             parts = [*_cells_of(value), vars(value).get("__wrapped__")]
         elif issubclass(kind, type):
             found[id(value)] = value
+            attributes = list(vars(value).items()) if files.is_own(value) else []
+            parts = [each for name, each in attributes if type(each) in (dict, list) and not name.startswith("__")]
         elif issubclass(kind, dict):
             parts = dict.values(value)
         elif base := next((each for each in (list, tuple, set, frozenset, deque) if issubclass(kind, each)), None):

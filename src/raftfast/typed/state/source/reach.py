@@ -282,6 +282,8 @@ class Reach:
             if kind is ast.Attribute:
                 owners.add(node.value)
                 step.next.add(self._attribute_of(node.value, node.attr))
+            elif kind is ast.MatchClass:
+                step.next.update(self._step(Reach._attribute, each, False) for each in node.kwd_attrs)
             elif kind is ast.Call:
                 match node:
                     case ast.Call(ast.Name("getattr"), [owner, name, *_]):
