@@ -184,6 +184,8 @@ def program(tmp_path, monkeypatch, caplog) -> Iterator[Program]:
         ("rules", 'TAX["pen"]', 'if False: TAX["pen"]', "TAX"),
         ("state", "class Audited", "TAX.clear()\nclass Audited", "TAX"),
         ("rules", "tea=5", "tea=6", "load"),
+        ("rules", "LIMIT = 1", "LIMIT = 1\n@discount\ndef sale(total):\n    return 0", "DISCOUNTS"),
+        ("rules", "LIMIT = 1", "LIMIT = 1\n@discount\nclass Sale(int):\n    pass", "DISCOUNTS"),
         ("rules", "return 100", "return 90", "Pricer.price"),
         ("offers", "- 10", "- 20", "spring"),
         ("offers", "LIMIT = 1", "LIMIT = 2", "LIMIT"),
@@ -254,6 +256,61 @@ def test_table_of_a_class_and_a_pattern_reach_their_code(program) -> None:
     ]
     first = program.code(*edits)
     assert changes(program.code(*edits, ("rules", "return 50", "return 40")), first) == [("buy", "Half.rate")]
+
+
+@pytest.mark.parametrize(
+    ("use", "edit"),
+    [
+        ("reached.rules.TAX[code]", ("state", "class Audited", "reached.rules.TAX.clear()\nclass Audited")),
+        ("self.fees[code]", ("state", "in self.lines]", "in self.lines]\nShop.fees['pen'] = 2")),
+    ],
+)
+def test_table_that_is_changed_through_its_module_or_class_is_a_change(program, use, edit) -> None:
+    edits = [
+        ("state", "import functools, raftfast", "import functools, raftfast, reached.rules, typing"),
+        ("state", "    notes: set[str]", "    notes: set[str]\n    fees: typing.ClassVar[dict] = {}"),
+        ("state", "TAX[code]", use),
+    ]
+    first = program.code(*edits)
+    assert [name for name, _ in changes(program.code(*edits, edit), first)] == ["buy"]
+
+
+@pytest.mark.parametrize("decorator", ["counted", "labelled('shown')"])
+def test_wrapper_that_fills_a_table_does_not_join_the_functions_that_it_wraps(program, decorator) -> None:
+    wrappers = """CALLS = []
+def counted(function):
+    def wrapper(*arguments):
+        CALLS.append(function)
+        return function(*arguments)
+    return wrapper
+def labelled(label):
+    def decorate(function):
+        def wrapper(*arguments):
+            CALLS.append(label)
+            return function(*arguments)
+        return wrapper
+    return decorate
+@counted
+def cents"""
+    edits = [("money", "def cents", wrappers), ("money", "def shown", f"@{decorator}\ndef shown")]
+    assert changes(program.code(*edits, ("money", " EUR", " USD")), program.code(*edits)) == []
+
+
+def test_package_that_becomes_a_library_is_no_change(program, tmp_path, monkeypatch) -> None:
+    def code(folder: str, *edits: tuple[str, str, str]) -> CommandCode:
+        (tmp_path / folder).mkdir(exist_ok=True)
+        (tmp_path / folder / "reached_fees.py").write_text("def trunc(amount):\n    return amount - 1")
+        monkeypatch.syspath_prepend(tmp_path / folder)
+        try:
+            return program.code(("state", "round(", "trunc("), ("state", "def limited", imports), *edits)
+        finally:
+            sys.modules.pop("reached_fees", None)
+
+    imports = "from reached_fees import trunc\ndef limited"
+    own, installed = code("checkout"), code("site-packages")
+    assert own.text != installed.text
+    assert changes(own, installed) == changes(installed, own) == []
+    assert changes(code("checkout", ("state", "reached_fees", "math")), own) == [("buy", "trunc")]
 
 
 def test_digests_of_source_are_equal_whatever_a_process_has_loaded_or_read(program, monkeypatch) -> None:

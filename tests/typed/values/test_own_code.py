@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import zipfile
 
 import pytest
@@ -21,6 +22,12 @@ def test_package_of_the_state_is_the_programs_also_in_site_packages() -> None:
     path = "/srv/lib/site-packages/shop/prices.py"
     assert is_library("shop.prices", path=path)
     assert not is_library("shop.prices", state, path=path)
+
+
+def test_package_that_python_runs_as_a_module_is_the_programs(monkeypatch) -> None:
+    monkeypatch.setattr(sys.modules["__main__"], "__package__", "shop")
+    state = type("Shop", (), {"__module__": "__main__"})
+    assert not is_library("shop.prices", state, path="/srv/lib/site-packages/shop/prices.py")
 
 
 def test_only_the_listed_files_of_a_target_folder_are_libraries(tmp_path) -> None:

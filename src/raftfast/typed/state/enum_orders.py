@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from enum import Enum
-from inspect import getattr_static
 
 from raftfast.typed.large_dict.ordered.parts import open_part
 from raftfast.typed.large_dict.ordered.queries import Index
@@ -19,8 +18,9 @@ from .state import State
 def enum_orders(state: State, names: Iterable[str]) -> dict[str, list[str]]:
     """Takes the names that a command reaches. Returns the members' names in order, for each field of its indexes."""
     orders: dict[str, list[str]] = {}
-    for name in names:
-        index = getattr_static(type(state), name, None)
+    attributes = {name: each for base in reversed(type(state).__mro__) for name, each in vars(base).items()}
+    for name in filter(attributes.__contains__, names):
+        index = attributes[name]
         if isinstance(index, Index) and (layout := state._inner.plan.large[index._field].index_layout):
             for column, _ in layout.orders[index._by].columns:
                 members = sorted((open_part(each), each.name) for each in column.choices() if isinstance(each, Enum))

@@ -18,7 +18,9 @@ def is_library(module: str | None, *own: type, path: str | None = None) -> bool:
     package = module.partition(".")[0]
     if package == "raftfast":
         return True
-    if any(package == each.__module__.partition(".")[0] for each in own):
+    names = [each.__module__ for each in own]
+    names += [getattr(sys.modules.get(each), "__package__", None) or each for each in names]  # for `python -m`
+    if any(package == each.partition(".")[0] for each in names):
         return False
     path = path or getattr(sys.modules.get(module), "__file__", None)
     if not isinstance(path, str) or path.startswith(_python_folders()) or "-packages" + os.sep in path:

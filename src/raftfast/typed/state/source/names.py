@@ -28,6 +28,8 @@ class Imported(NamedTuple):
     path: Path
     text: str
     """What a digest needs to tell this import from others. Empty if the name says all."""
+    text_as_library: str = ""
+    """The `text` of an own module if it were installed. Empty for a relative import."""
 
 
 def imported_by(files: Files, scope: Scope, node: ast.Import | ast.ImportFrom, path: Path) -> Iterator[Imported]:
@@ -38,9 +40,11 @@ def imported_by(files: Files, scope: Scope, node: ast.Import | ast.ImportFrom, p
                 module, inner = alias.name if alias.asname else path[0], path[1:]
             else:
                 module, inner = scope.file.module_of(node), path if alias.name == "*" else (alias.name, *path[1:])
-            other = files.module(module)
-            text = alias.name * bool(alias.asname) if other or alias.name == "*" else f"{module} {alias.name}"
-            yield Imported(other, inner, text)
+            text = "" if alias.name == "*" else f"{module} {alias.name}"
+            if other := files.module(module):
+                yield Imported(other, inner, alias.name * bool(alias.asname), "" if getattr(node, "level", 0) else text)
+            else:
+                yield Imported(None, inner, text)
 
 
 def next_places(files: Files, scope: Scope, path: Path) -> Iterator[Imported]:
@@ -59,7 +63,7 @@ def statements_of(files: Files, scope: Scope, path: Path) -> list[tuple[Scope, a
     for scope, path in places:
         nodes = (node for node, _ in scope.bindings.get(path[0], ()))
         found += [(scope, each) for each in nodes if not isinstance(each, ast.Import | ast.ImportFrom)]
-        for other, inner, _ in next_places(files, scope, path):
+        for other, inner, *_ in next_places(files, scope, path):
             if other and inner and (other, inner) not in places:
                 places.append((other, inner))
     return found

@@ -6,6 +6,9 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
+OWN_IMPORTS = "the imports of own modules"
+"""The name of the digests that these imports would have if an installer had made their packages libraries."""
+
 
 class Parts:
     """The names and digests of all commands of a state. A command has a mask, because commands share most parts."""
@@ -38,6 +41,8 @@ def differing(old: Mapping[str, list[Any]], new: Mapping[str, list[Any]]) -> lis
     """Returns the names for which each side has a digest that the other lacks.
 
     A part that only one side has is no change: whatever names it has changed, or only one process has loaded it.
+    Neither is a package that only one side has as a library.
     """
+    moved = {*old.get(OWN_IMPORTS, ()), *new.get(OWN_IMPORTS, ())}
     pairs = ((name, Counter(old[name]), Counter(new[name])) for name in old if new.get(name, old[name]) != old[name])
-    return [name for name, before, now in pairs if before - now and now - before]
+    return [name for name, before, now in pairs if set(before - now) - moved and set(now - before) - moved]

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from .files import Files, Scope, is_function
 from .names import Imported, Path, definitions_in, imported_by, is_own_object, next_places, statements_of
+from .parts import OWN_IMPORTS
 from .reports import LEVELS, is_of_variable, lines_in, reports_in
 from .scopes import Binding, bound_by, is_command_decorator
 from .syntax import Function, FunctionNode, digest_of, last_name_of, path_of, root_of, text_of, variables_in, walk
@@ -163,11 +164,13 @@ class Reach:
             self._imports(step, path[0], next_places(self._files, scope, path))
 
     def _imports(self, step: _Step, name: str, places: Iterable[Imported]) -> None:
-        for scope, path, text in places:
+        for scope, path, text, text_as_library in places:
             if scope:
                 step.next.add(self._step(Reach._name, scope, path))
             if text:
                 step.next.add(self._step(Reach._text, name, text))
+            if text_as_library:
+                step.next.add(self._step(Reach._text, OWN_IMPORTS, text_as_library))
 
     def _text(self, step: _Step, name: str, text: str) -> None:
         step.add(name, text)
@@ -208,6 +211,8 @@ class Reach:
             elif isinstance(node, ast.ClassDef):
                 if node not in self._state_classes:
                     step.next.add(self._step(Reach._class, scope, node, node.name))
+                if node.name != name.rpartition(".")[2]:  # its decorator enters it in a table
+                    step.add(name, node.name)
             elif not isinstance(node, ast.Import | ast.ImportFrom):
                 step.add(name, text_of(node) + "?" * scope.file.is_replaced)
                 self._expressions(step, scope, [node], members)
@@ -333,6 +338,8 @@ class Reach:
                 self._hints(step, scope, [getattr(each, "annotation", None) for each, _ in members.get(name, ())])
             else:
                 self._statements(step, scope, members.get(name, ()), name, members)
+                if not all(isinstance(each, FunctionNode) for each, _ in members.get(name, ())):
+                    step.next.add(self._step(Reach._binding, scope, node.name))  # as `Shop.fees["pen"] = 2`
 
     def _class(self, step: _Step, scope: Scope, node: ast.ClassDef, name: str) -> None:
         step.methods = {}

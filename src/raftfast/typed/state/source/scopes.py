@@ -60,21 +60,37 @@ def _names_of(node: ast.AST, found: Bindings) -> set[str]:
         """Leaves modules out: `asyncio.run(main())` does not change `asyncio`."""
         return {each for each in names if not isinstance(first(each), ast.Import | None)}
 
+    def changed_by(called: ast.expr, depth: int) -> set[str]:
+        """Returns what a function of this block changes, with `depth` levels of its inner functions."""
+        if not isinstance(definition := first(".".join(path_of(called))), ast.FunctionDef):
+            return set()
+        function = Function(definition)
+        nodes = function.without(_inner_functions(function.body, depth))
+        names = {name for each in nodes if isinstance(each, ast.Global) for name in each.names}
+        return names | objects(changed_in(nodes) - function.variables)
+
     match node:
         case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
-            decorators = (each for each in node.decorator_list if not is_command_decorator(each))
+            decorators = [each for each in node.decorator_list if not is_command_decorator(each)]
             owners = {root_of(each) for each in decorators if root_of(each) != last_name_of(each)}  # `@bus.on("sale")`
-            return {node.name, *objects(owners)}
+            # A decorator may fill a table at once. The wrapper that it returns runs only later.
+            tables = (changed_by(it.func, 1) if isinstance(it, ast.Call) else changed_by(it, 0) for it in decorators)
+            return {node.name, *objects(owners)}.union(*tables)
         case ast.Import(aliases) | ast.ImportFrom(_, aliases):
             return set(map(bound_by, aliases))
     nodes = walk([node])
     if isinstance(node, ast.Expr):
         names = objects(changed_in([node]))
-        called = first(".".join(path_of(node.value.func))) if isinstance(node.value, ast.Call) else None
-        if isinstance(called, ast.FunctionDef):  # `load_prices()`
-            function = Function(called)
-            names = function.globals | objects(changed_in(function.nodes) - function.variables)
+        if isinstance(node.value, ast.Call):
+            path = path_of(node.value.func)
+            names |= {path[0]} if len(path) > 2 else changed_by(node.value.func, 1)  # `prices.TAX.update()`, `load()`
         return names | {LAMBDA for each in nodes if isinstance(each, ast.Lambda)}
     loops = set(walk(each.target for each in nodes if isinstance(each, ast.comprehension)))
     stored = (each for each in nodes if isinstance(getattr(each, "ctx", None), ast.Store | ast.Del))
     return {root_of(each) for each in stored if each not in loops} - {""}
+
+
+def _inner_functions(block: Iterable[ast.AST], depth: int) -> list[FunctionNode]:
+    """Returns the functions in a block that are inside `depth` others, or more."""
+    found = [each for each in walk(block) if isinstance(each, FunctionNode)]
+    return [inner for each in found for inner in _inner_functions(each.body, depth - 1)] if depth else found
