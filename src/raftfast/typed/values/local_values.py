@@ -26,6 +26,9 @@ _LOCAL = {
 }
 """Names by module, so that no library has to be imported."""
 
+VARYING_NAMES = frozenset({"now", "utcnow"}.union(*(_LOCAL[each].split() for each in ("time", "uuid", "secrets"))))
+"""The names of the functions that give another value at each call, for a reader that has only source."""
+
 _NEEDED_ARGUMENTS = {
     ("time", "strftime"): 2,
     ("time", "localtime"): 1,

@@ -16,6 +16,7 @@ from typing import Any
 
 from .annotations import class_variables
 from .attribute_writes import Method, Way, Write, methods_of, name_of
+from .local_values import VARYING_NAMES
 from .own_code import is_library
 
 _CONSTRUCTORS = {"__init__", "__post_init__", "__attrs_pre_init__", "__attrs_post_init__", "model_post_init"}
@@ -32,12 +33,6 @@ _CHANGES = {
     *("heappush", "heappop", "heappushpop", "heapreplace", "insort", "insort_left"),
 }
 _CONTAINERS = (MutableSequence, MutableMapping, MutableSet)
-
-_VARYING = {
-    *("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "now", "utcnow"),
-    *("uuid1", "uuid4", "uuid7", "token_bytes", "token_hex", "token_urlsafe"),
-}
-"""The functions that give another value at each call."""
 
 
 class ClassCode:
@@ -117,7 +112,7 @@ class ClassCode:
     def varies(self, name: str) -> bool:
         """Returns whether a constructor sets an attribute to the time or to a random id."""
         values = (write.expression for method, write in self._writes.get(name, ()) if method in self._constructors)
-        return any(isinstance(each, ast.Call) and name_of(each.func) in _VARYING for each in values)
+        return any(isinstance(each, ast.Call) and name_of(each.func) in VARYING_NAMES for each in values)
 
     def changes(self, outer: tuple[type, ...] = ()) -> Iterator[tuple[Method, Write]]:
         """Yields the writes that put data into an attribute that is no field.
