@@ -5,6 +5,7 @@ from bisect import bisect_left, insort
 from dataclasses import make_dataclass
 from pathlib import Path
 from random import Random
+from string import ascii_lowercase
 from typing import Any
 
 import pytest
@@ -58,6 +59,26 @@ def test_a_text_and_its_object_have_one_entry_that_sorts_as_the_value(impl: str,
     for at, pieces in enumerate(found.reader.sorted_pieces([b"\0".join(rows[:70]), b"\0".join(rows[70:])])):
         order = sorted(range(len(values)), key=lambda key: sort_key(values[key].x, descends=at == 1))
         assert entries_in(pieces) == [entries[key][at] for key in order]
+
+
+@pytest.mark.parametrize("odd", ["", "é", "😀", '"', "\\", "\n", "\1", "\ud800"])
+def test_a_text_may_have_an_escape_at_any_place(impl: str, odd: str) -> None:
+    found = layout_for(impl, int, str, ("value",), ("-value",))
+    for size in range(27):
+        for at in range(size + 1):
+            value = ascii_lowercase[:at] + odd + ascii_lowercase[at:size]
+            assert found.reader.entries(row_of(found, 0, value)) == found.entries_of(value, [], found.ending_of(b"0"))
+
+
+@pytest.mark.medium
+def test_sorting_takes_entries_that_differ_in_any_bits(impl: str) -> None:
+    found = layout_for(impl, str, int, ())
+    rng = Random(1)
+    for _ in range(100):
+        letters = [rng.sample(range(125), rng.choice([1, 1, 1, 2, 2, 9])) for _ in range(10)]
+        keys = [bytes(map(rng.choice, letters)).decode() for _ in range(80)]
+        (pieces,) = found.reader.sorted_pieces(row_of(found, key, 0) for key in keys)
+        assert [key for piece in pieces for key in load_twin(impl, "entries").spelled_keys(piece)] == sorted(keys)
 
 
 @pytest.mark.medium

@@ -12,8 +12,10 @@ from cpython.object cimport PyObject
 from cpython.tuple cimport PyTuple_GetItem
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcmp, memcpy, memmove, memset, strcmp, strlen
+from libc.string cimport memcmp, memcpy, memmove, memset, strcmp, strlen, strncmp
 from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_PRIVATE, PROT_READ, PROT_WRITE, madvise, mmap, munmap
+
+from array import array
 
 from raftfast.typed.values.shapes import packed, quoted
 

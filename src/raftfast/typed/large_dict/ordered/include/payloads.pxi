@@ -102,15 +102,18 @@ cdef inline int escaped(uint8_t letter) noexcept:
 cdef uint8_t* put_text(uint8_t* out, Text at, Text end) noexcept:
     cdef int byte
     cdef uint64_t word, backslashes
+    cdef Py_ssize_t again
     at, end = at + 1, end - 1
-    while end - at >= 8:
-        memcpy(&word, at, 8)
+    cdef bint has_words = end - at >= 8
+    while has_words and at < end:
+        again = max(0, 8 - (end - at))  # the last word overlaps the one before
+        memcpy(&word, at - again, 8)
         backslashes = word ^ EACH_BYTE * c'\\'
         if (backslashes - EACH_BYTE) & ~backslashes & EACH_BYTE << 7:
             break
         word += EACH_BYTE * SHIFT  # UTF-8 has no byte that would carry into the next
-        memcpy(out, &word, 8)
-        at, out = at + 8, out + 8
+        memcpy(out - again, &word, 8)
+        at, out = at + 8 - again, out + 8 - again
     while at < end:
         byte = at[0]
         if byte != c'\\':

@@ -48,12 +48,8 @@ cdef inline Text skip_value(Text at) noexcept:
 
 cdef inline Text after(Text at, PyObject* head) noexcept:
     """Returns what follows the bytes `head` at the beginning of a text, or NULL if it begins otherwise."""
-    cdef Text wanted = <Text>PyBytes_AS_STRING(<object>head)
-    while wanted[0]:
-        if at[0] != wanted[0]:
-            return NULL
-        at, wanted = at + 1, wanted + 1
-    return at
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(<object>head)
+    return NULL if strncmp(<char*>at, PyBytes_AS_STRING(<object>head), size) else at + size
 
 
 cdef struct Cell:
@@ -83,17 +79,22 @@ cdef class Node:
         self.known = {}
         self.part_of_text = path.part_of_text
 
-    cdef Text find(self, Text at, Cell* cells) noexcept:
+    cdef inline Text find(self, Text at, Cell* cells) noexcept:
         """Fills the cells of a value. Returns the end of that value if it has come across it, and else NULL."""
-        cdef Py_ssize_t each
         cdef Text end
         if at[0] == c'n':
             return NULL
-        if self.column >= 0:
-            end = skip_value(at)
-            if end > at:
-                cells[self.column] = Cell(<PyObject*>self, at, end)
-            return end
+        if self.column < 0:
+            self.find_inner(at, cells)
+            return NULL
+        end = skip_value(at)
+        if end > at:
+            cells[self.column] = Cell(<PyObject*>self, at, end)
+        return end
+
+    cdef void find_inner(self, Text at, Cell* cells) noexcept:
+        cdef Py_ssize_t each
+        cdef Text end
         if self.step == RECORD:
             self.find_fields(at, cells)
         elif self.step == TUPLE:
@@ -105,7 +106,6 @@ cdef class Node:
                 if (end := after(at, PyList_GET_ITEM(self.heads, each))) != NULL:
                     (<Node>PyList_GET_ITEM(self.inner, each)).find(end, cells)
                     break
-        return NULL
 
     cdef inline Text read(self, Text at, Cell* cells) noexcept:
         """Does what `find` does, and always returns the end."""
@@ -147,7 +147,7 @@ cdef class Node:
         return <bytes?>part
 
 
-cdef int put_part(Output output, Cell cell, bint descends) except -1:
+cdef inline int put_part(Output output, Cell cell, bint descends) except -1:
     cdef uint8_t* end
     cdef bytes part
     cdef uint8_t* out = output.reserve(PART_SLACK + (0 if cell.node == NULL else 2 * (cell.end - cell.start)))
@@ -186,13 +186,13 @@ cdef class Scan:
 cdef class Reader:
     cdef Node key, value
     cdef list plans
-    """For each index a tuple of numbers: twice a column, plus 1 if it descends."""
+    """For each index the bytes of some C ints: twice a column, plus 1 if it descends."""
     cdef Py_ssize_t width
     cdef bint ends_with_key
 
     def __cinit__(self, key, value, plans, bint ends_with_key):
         self.key, self.value, self.ends_with_key = Node(key), Node(value), ends_with_key
-        self.plans = [tuple([2 * at + descends for at, descends in plan]) for plan in plans]
+        self.plans = [bytes(array("i", [2 * at + descends for at, descends in plan])) for plan in plans]
         columns = [each.column for each in (*key.ends(), *value.ends())]
         self.width = 1 + max(columns + [at for plan in plans for at, _ in plan])
 
@@ -203,9 +203,10 @@ cdef class Reader:
         scan.key, scan.key_end = row, self.key.read(row, scan.cells)
         self.value.find(scan.key_end + (scan.key_end[0] != 0), scan.cells)
 
-    cdef int put_entry(self, Output output, tuple plan, Scan scan) except -1:
-        cdef Py_ssize_t step, size = scan.key_end - scan.key if self.ends_with_key else 0
-        for step in plan:
+    cdef int put_entry(self, Output output, bytes plan, Scan scan) except -1:
+        cdef Py_ssize_t size = scan.key_end - scan.key if self.ends_with_key else 0
+        cdef int step
+        for step in (<int*>PyBytes_AS_STRING(plan))[: PyBytes_GET_SIZE(plan) // sizeof(int)]:
             put_part(output, scan.cells[step >> 1], step & 1)
         cdef uint8_t* out = output.reserve(size + 1)
         memcpy(out, scan.key, size)
@@ -222,7 +223,7 @@ cdef class Reader:
         self.fill(scan, <Text>PyBytes_AS_STRING(row))
         for plan in self.plans:
             output.size = output.count = 0
-            self.put_entry(output, <tuple>plan, scan)
+            self.put_entry(output, <bytes>plan, scan)
             found.append(output.text.data[: output.size - 1])
         return tuple(found)
 
@@ -238,6 +239,6 @@ cdef class Reader:
             while row < last:
                 self.fill(scan, row)
                 for at in range(len(outputs)):
-                    self.put_entry(<Output>outputs[at], <tuple>self.plans[at], scan)
+                    self.put_entry(<Output>outputs[at], <bytes>self.plans[at], scan)
                 row += strlen(<char*>row) + 1
         return [output.pieces() for output in outputs]

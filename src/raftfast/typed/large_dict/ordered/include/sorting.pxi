@@ -59,15 +59,25 @@ cdef void sort_few(Item* items, Py_ssize_t count, Py_ssize_t depth) noexcept nog
         items[to] = item
 
 
+cdef inline int nibble_of(uint64_t bits) noexcept nogil:
+    """Returns the shift of the four bits that begin with the highest one set, or 0."""
+    return 60 - __builtin_clzll(bits | 8)
+
+
+cdef inline int group_of(uint64_t word, int high, int low) noexcept nogil:
+    """Equal bits may lie between the nibbles, so one pass sorts two digits of a text."""
+    return (word >> high & 15) << 4 | word >> low & 15
+
+
 cdef void sort(Item* items, Item* spare, Py_ssize_t count, Py_ssize_t depth) noexcept nogil:
-    """A radix sort of items whose first `depth` bytes are equal. It divides them by the first 8 bits that differ.
+    """A radix sort of items whose first `depth` bytes are equal. It divides them by the first two nibbles that differ.
 
     It calls itself for all groups but the largest, so the calls nest at most log2(count) deep.
     """
     cdef uint32_t ends[256]
     cdef Py_ssize_t at, start, size, most, first
     cdef uint64_t differing
-    cdef int shift, group
+    cdef int high, low, group
     while count > 1:
         differing = 0
         for at in range(count):
@@ -81,10 +91,11 @@ cdef void sort(Item* items, Item* spare, Py_ssize_t count, Py_ssize_t depth) noe
         if count <= FEW_ITEMS:
             sort_few(items, count, depth)
             return
-        shift = max(0, 56 - __builtin_clzll(differing))
+        high = nibble_of(differing)
+        low = nibble_of(differing & ((<uint64_t>1 << high) - 1))
         memset(ends, 0, sizeof(ends))
         for at in range(count):
-            ends[items[at].word >> shift & 255] += 1
+            ends[group_of(items[at].word, high, low)] += 1
         start = most = first = 0
         for group in range(256):
             size, ends[group] = ends[group], start  # the group grows from here
@@ -92,7 +103,7 @@ cdef void sort(Item* items, Item* spare, Py_ssize_t count, Py_ssize_t depth) noe
                 most, first = size, start
             start += size
         for at in range(count):
-            group = items[at].word >> shift & 255
+            group = group_of(items[at].word, high, low)
             spare[ends[group]] = items[at]
             ends[group] += 1
         memcpy(items, spare, count * sizeof(Item))
