@@ -333,7 +333,7 @@ def test_comparison_notices_a_missing_sync(tmp_path, call, scenario: Callable[[R
 def test_no_data_is_lost_if_the_node_crashes_while_old_files_shrink(tmp_path, monkeypatch, scenario):
     monkeypatch.setattr(old_files, "STEP_BYTES", 200)
     run = Run(tmp_path / "live")
-    run.disk.is_on_device = lambda folder: True
+    run.disk.allows_shortening = lambda folder: True
     run.storage.free_in_steps(0)
     run.rewrite(0, HardState(1, MY_ID), body=b"x" * 500)
     scenario(run)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import mmap
 import os
 import shutil
 import socket
@@ -48,7 +49,7 @@ class SteppingDisk(QuickDisk):
         self.may_step = threading.Event()
         self.may_step.set()
 
-    def is_on_device(self, folder: str) -> bool:
+    def allows_shortening(self, folder: str) -> bool:
         return True  # the tests may run on tmpfs or an overlay
 
     def free_bytes(self, path: str) -> int:
@@ -258,13 +259,20 @@ def test_files_are_only_closed_on_a_system_without(storage, disk, monkeypatch, l
         elif lacks == "the call for leases":
             patch.delattr(fcntl, "F_SETLEASE")
         elif lacks == "a device":
-            disk.is_on_device = lambda folder: Disk().is_on_device("/proc")
+            disk.allows_shortening = lambda folder: Disk().allows_shortening("/proc")
         else:
             patch.setattr(threading.Thread, "start", start)
         compact(storage)
         wait_until_freed()
     assert not disk.steps
     assert not unfreed(storage)
+
+
+@pytest.mark.parametrize(("page_bytes", "is_allowed"), [(4096, True), (16384, False), (65536, False)])
+def test_files_are_shortened_only_if_no_folio_can_exceed_a_step(monkeypatch, page_bytes, is_allowed) -> None:
+    monkeypatch.setattr(os, "major", lambda device: 8)  # the tests may run on tmpfs or an overlay
+    monkeypatch.setattr(mmap, "PAGESIZE", page_bytes)
+    assert Disk().allows_shortening(".") is is_allowed
 
 
 def test_failed_step_is_logged_and_the_file_is_closed(storage, disk, caplog) -> None:
