@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftfast.runtime.background import repeat_until
 from raftfast.runtime.divergence.changed_code import CodeRecord, CodeWatch
-from raftfast.runtime.divergence.comparison import COMPARISON, Comparison, Pace
+from raftfast.runtime.divergence.comparison import Comparison, Pace
 from raftfast.runtime.divergence.interfaces import Code
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.module_messages import Modules
@@ -16,7 +16,8 @@ PACE = Pace()
 def compare_client(engine: Engine, code: Code, directory: str) -> None:
     """Lets a client answer the comparisons of its member."""
     modules = Modules(engine)
-    modules.handlers[COMPARISON] = Comparison(engine.driver, modules.send, code, KeptFiles(directory), PACE).receive
+    comparison = Comparison(engine.driver, modules.send, code, KeptFiles(directory), PACE, engine.call_later)
+    modules.handlers |= comparison.handlers
 
 
 def watch_member(engine: Engine, modules: Modules, code: Code, directory: str) -> CodeWatch:
@@ -27,9 +28,10 @@ def watch_member(engine: Engine, modules: Modules, code: Code, directory: str) -
     files = KeptFiles(directory)
     watch = CodeWatch(engine.driver, code, files)
     watch.check()
-    comparison = Comparison(engine.driver, modules.send, code, files, PACE)
-    modules.handlers[COMPARISON] = comparison.receive
+    comparison = Comparison(engine.driver, modules.send, code, files, PACE, engine.call_later, watch)
+    modules.handlers |= comparison.handlers
     engine.differing = comparison.differing
+    engine.other_commands = code.in_force.other_commands
 
     async def tick() -> None:
         if engine.driver.storage.state_bytes:  # a record without `nodes.conf` would look like a lost log

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 from raftfast.runtime.divergence.interfaces import Change, Code
 from raftfast.statemachine import StateMachine
 
+from .code_in_force import CodeTable
 from .router import OWN, Router
 from .spare import spare_maker
 from .state.enum_orders import enum_orders, reordered
@@ -162,6 +163,25 @@ class CommandCode(Code):
         self.make_spare = spare_maker(state)
         self.refusals = refuse_nondeterministic(state)
         self._text: tuple[bytes | None, str] = None, ""
+        if rows := self._commands.parts.rows:
+            records = {
+                name: {at: each._replace(constants={}, first_body=None).record(b"") for at, each in methods.items()}
+                for name, methods in self._methods.items()
+            }
+            text = json.dumps([self._inner.plan.version, records, rows], sort_keys=True, separators=(",", ":"))
+            self.in_force = CodeTable(router, state, text, self._edited_since)
+
+    def _edited_since(self, found: Any, version: int) -> list[str]:
+        """Compares the methods for one version with those in the table CODE, which knows no constants."""
+        _, records, rows = found
+        parts = Parts(rows)
+        return [
+            name
+            for name in sorted(records.keys() & self._methods.keys())
+            if self._commands.changed_parts(
+                _at_version(self._methods[name], version), _at_version(records[name], version), parts, ()
+            )
+        ]
 
     @property
     def text(self) -> str:  # type: ignore[override]

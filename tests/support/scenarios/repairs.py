@@ -128,7 +128,7 @@ class _Node(StrictNode):
             self.note("refuses", refusal)
             self.vouch()
             return
-        self._comparison = Comparison(self.driver, self._send, self.release, self._files, simulation.pace)
+        self._comparison = Comparison(self.driver, self._send, self.release, self._files, simulation.pace, self.later)
         self.member.on_module = self._on_module
         self._run_procedure(self._watch.record())
         self.later(simulation.pace.tick, self._tick)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftfast.core.histogram import Histogram
-from raftfast.core.metadata.session_table import IN_ORDER
+from raftfast.core.metadata.session_table import IN_ORDER, SessionTable
 from raftfast.hot import batch as hot_batch
 
 from .capacity import free_capacity
@@ -128,6 +128,21 @@ class Proposal:
         return proposal
 
 
+@dataclass(eq=False)
+class HeldAnswer:
+    """The answers of an entry that this process has applied to an unconfirmed state (PROTOCOL 14.4)."""
+
+    key: bytes
+    token: hot_batch.Batch
+    results: list[Any] | None
+    index: int
+    sessions: SessionTable
+    """Stands for the state that has given the answers. An install replaces both."""
+    since: float
+    needs_state: bool = False
+    """Whether no other member can tell its outcome, so that only a comparison of states can confirm it."""
+
+
 class PendingProposals:
     """The proposals whose outcome is open, in the order in which they were made. Several may have the same key."""
 
@@ -142,6 +157,9 @@ class PendingProposals:
         """When a proposal last succeeded, or `expect_answers` was called."""
         self.oldest_answered_at = -math.inf
         """The same for a proposal that had no open one before it."""
+        self.holds: Callable[[Proposal, Any], bool] | None = None
+        """Gets each proposal that succeeds, with its result. Returns True if it has added that to `held_answers`."""
+        self.held_answers: list[HeldAnswer] = []
         self._ended = 0
         self._intake = intake
         self._answer = answer
@@ -192,7 +210,7 @@ class PendingProposals:
         self.end(proposal)
         if proposal.taken_at:
             self.times.add(now - proposal.taken_at)
-        if proposal.token is not None:
+        if proposal.token is not None and (self.holds is None or not self.holds(proposal, result)):
             self._answer((proposal.token, result, None))
 
     def expect_answers(self, now: float) -> None:

@@ -64,6 +64,12 @@ class Doubt:
         self.need = Need.NOTHING
         self.code_since = 0
         """Up to this index, the state has come from other commands than the present ones."""
+        self.confirmed_at = 0
+        """Up to this index, a replay gives a state that a comparison has confirmed (PROTOCOL 14.4)."""
+        self.has_seen_difference: Callable[[], bool] = bool
+        """Returns whether the log says that an edit has changed what a command does."""
+        self.start_waits_for = ""
+        """Why a member that has started with other code than that in force is not ready yet. Otherwise empty."""
         self.differs_since = math.inf
         """When a verdict first showed that this member differs. Infinite if the last one did not."""
         self.backup = ""
@@ -118,6 +124,7 @@ class Doubt:
     def on_installed(self, app: Any) -> None:
         """Ends the doubt, if there is one, because a snapshot has replaced the state."""
         self.differs_since = math.inf
+        self.confirmed_at = 0
         if self._raft.doubt:
             self.end()
             if self._has_changed_calls is None:
@@ -213,7 +220,8 @@ class Doubt:
         raft = self._raft
         now = self._context.now
         earlier = self._open_requests(now).pop(peer, None)
-        if need is Need.PERMISSION and not raft.doubt and applied >= self.code_since:
+        is_no_better = applied >= self.code_since or self._context.sessions.unconfirmed[0]
+        if need is Need.PERMISSION and not raft.doubt and is_no_better:
             self._links.send_to(peer, _GO_ON, now)  # it has only missed a part of the deploy, and will be compared
         elif need is not Need.NOTHING:
             least = max(applied + 1, raft.commit_index, leadership.first_index)
@@ -235,12 +243,19 @@ class Doubt:
         """Returns whether this leader knows of another member in doubt."""
         return bool(self._open_requests(now))
 
+    def killed_members(self, now: float) -> set[str]:
+        """Returns the members whose state this leader can't compare, because they were killed and have changed."""
+        return {peer for peer, it in self._open_requests(now).items() if it.need is Need.SNAPSHOT}
+
     def wanted_snapshots(self, now: float) -> dict[str, int]:
         """Returns the least index of the snapshot for each member in doubt that can get one now."""
         if not self._requests:
             return {}
         applied = self._raft.last_applied
         requests = sorted(self._open_requests(now).items())
+        if (first := self._context.sessions.unconfirmed[0]) and self.has_seen_difference():
+            # The folder of a killed member may be the only one with the calls that this state has got wrong.
+            requests = [(peer, it) for peer, it in requests if it.need is not Need.SNAPSHOT or it.least_index < first]
         return {peer: it.least_index for peer, it in requests if it.need is not Need.TIME and it.least_index <= applied}
 
     def withholds_snapshots(self, now: float) -> bool:

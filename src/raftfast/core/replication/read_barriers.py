@@ -61,6 +61,8 @@ class Barriers:
         self.asked: dict[int, list[_Waiting]] = {}
         """The reads of each outstanding request, by its number."""
         self.confirmed_reads: list[tuple[int, list[_Waiting]]] = []
+        self.may_serve: Callable[[float], bool] | None = None
+        """Gets the deadline of each read of this node whose index is applied. The read waits until it returns True."""
         self._number = 0
         self._not_before = 0.0
 
@@ -107,7 +109,9 @@ class Barriers:
         for index, batch in self.confirmed_reads:
             left = []
             for read in batch:
-                if index > (commit_index if read.is_forwarded else last_applied):
+                if index > (commit_index if read.is_forwarded else last_applied) or (
+                    self.may_serve is not None and not (read.is_forwarded or self.may_serve(read.deadline))
+                ):
                     left.append(read)
                 else:
                     self._answer((read.token, index if read.is_forwarded else [index] * read.token.count, None))

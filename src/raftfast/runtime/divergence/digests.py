@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 from raftfast.errors import RaftError, describe
@@ -19,6 +21,29 @@ _BYTES_PER_SECOND = 20_000_000
 """Gives the time for a digest from the size of the state, until that time is measured."""
 
 
+NO_FORM = "-"
+"""The form and the state in the digest of a state that can't be compared."""
+
+
+class Basis(NamedTuple):
+    """The code that has given a state (PROTOCOL 14.4). Among unconfirmed states, that of the greatest one counts."""
+
+    first: int = 0
+    """The first unconfirmed entry, or 0."""
+    is_in_force: bool = True
+    source: str = ""
+    """`CodeInForce.source`; empty if the log names no code. In a verdict, the source that should be in force."""
+
+    def __str__(self) -> str:
+        return f"{self.first}:{self.is_in_force:d}:{self.source}" if self.source else ""
+
+    @classmethod
+    def parsed(cls, text: str) -> Basis:
+        """Takes a malformed text for an empty one."""
+        found = re.fullmatch(r"([0-9]{1,19}):([01]):(.+)", text)
+        return cls() if found is None else cls(int(found[1]), found[2] == "1", found[3])
+
+
 class Digest(NamedTuple):
     """The state of one process at some index."""
 
@@ -29,10 +54,17 @@ class Digest(NamedTuple):
     """`AGREED`, or `other` if the process does not run the agreed program."""
     code: str
     """A digest of the source of its commands."""
+    basis: Basis = Basis()
+
+    @classmethod
+    def parsed(cls, fields: list[str]) -> Digest | None:
+        """Reads the fields of a message, in which the basis is optional."""
+        form, state, program, code, basis = [*fields, ""][:5] if len(fields) in (4, 5) else [""] * 5
+        return cls(form, state, program, code, Basis.parsed(basis)) if form else None
 
     def overrules(self, other: Digest) -> bool:
         """Returns whether `other` is wrong if this one counts. No other program outvotes the agreed one."""
-        is_weaker = other.program == AGREED != self.program
+        is_weaker = other.program == AGREED != self.program and not other.basis.first
         return self.form == other.form and self.state != other.state and not is_weaker
 
 
@@ -59,28 +91,39 @@ class Digests:
         self.seconds = (size or 0) / _BYTES_PER_SECOND
         """The cost of the last digest: its CPU time, and the time for which calls have waited."""
         self.ended_at = driver.world.clock()
+        self.basis: Callable[[], Basis] = Basis
         self.unmatched_program = ""
         """The `Digest.program` under which this process writes equal states otherwise than its leader."""
 
-    def take(self, then: Callable[[Digest], None]) -> bool:
-        """Calls `then` with the digest of the state as it is now. Returns False if the state is not compared now."""
+    def take(self, then: Callable[[Digest], None], *, is_wished: bool = False) -> bool:
+        """Calls `then` with the digest of the state as it is now. Returns False if the state is not compared now.
+
+        If somebody waits for the verdict, a state that can't be compared gives a digest of `NO_FORM`.
+        """
         member = self._member
         world = self._driver.world
         machine = member.state_machine
         compared_state = getattr(machine, "compared_state", None)
         program = AGREED if self._code.is_agreed() else "other"
-        if compared_state is None or program == self.unmatched_program or not self._is_free():
+        if compared_state is None or not self._is_free():
             return False
+        formless = Digest(NO_FORM, NO_FORM, program, self._code_digest, self.basis())
+
+        def give_up() -> bool:
+            if is_wished:
+                world.soon(partial(then, formless))
+            return is_wished
+
         began_at = world.clock()
         try:
-            compared = compared_state()
+            compared = None if program == self.unmatched_program else compared_state()
             if compared is None:
-                return False
+                return give_up()
             form = hash_of([f"{compared[0]} {member.applied_level()}".encode()])
             pieces = pieces_of(machine, compared[1], "compared_state")
         except Exception as error:
             self._report(error)
-            return False
+            return give_up()
         member.snapshot_calls.add(pieces)
         is_live = pieces.is_live
         blocked = world.clock() - began_at
@@ -99,8 +142,9 @@ class Digests:
             self.ended_at = world.clock()
             if isinstance(state, Exception):
                 self._report(state)
+                give_up()
             else:
-                then(Digest(form, state, program, self._code_digest))
+                then(formless._replace(form=form, state=state))
 
         self._driver.jobs.run_state(work, done, pieces)
         return True

@@ -26,6 +26,49 @@ class Spare(NamedTuple):
     """Returns what gives the node's machine the state that this one has then. Blocking."""
 
 
+class CodeInForce:
+    """The source that gives calls their meaning, as the log names it (PROTOCOL 14.4). This class stands for none."""
+
+    source = ""
+    """A digest of this process's source alone, without blanks and colons."""
+
+    on_change: Callable[[bool], None] = staticmethod(lambda is_switch: None)
+    """Is called when `other_commands` may have changed. It gets True while a command switches to other code."""
+
+    def exists(self) -> bool:
+        """Returns whether the log names any code."""
+        return False
+
+    def other_commands(self) -> Sequence[str]:
+        """Returns the names of the commands for which this process has other code."""
+        return ()
+
+    def has_other_calls(self, commands: Sequence[bytes]) -> bool:
+        """Returns whether these have a call of `other_commands`."""
+        return False
+
+    def may_have_calls(self, entry: bytes) -> bool:
+        """Returns False if no edit can change the answers to an entry."""
+        return True
+
+    def outcome_of(self, answer: bytes) -> bytes:
+        """Returns the part of an answer that no harmless edit changes."""
+        return answer
+
+    def put(self) -> None:
+        """Begins to switch to the code of this process. Like the two other writes, it may fail in silence."""
+
+    def complete(self) -> None:
+        """Begins to write this code if the log names none, or lacks some of its commands. That is no switch."""
+
+    def difference(self) -> list[str] | None:
+        """Returns None unless other code has given a voter another state. Then returns the voters that had failed."""
+        return None
+
+    def note_difference(self, failed: list[str] | None) -> None:
+        """Begins to write the result of `difference`."""
+
+
 class Code:
     """The commands of a state machine. This class stands for those whose source is unknown."""
 
@@ -37,6 +80,8 @@ class Code:
 
     way_out = ""
     """The environment variable that names the commands whose changes do not count."""
+
+    in_force = CodeInForce()
 
     make_spare: Callable[[], Spare] | None = None
     """None if a second machine might share files or other resources with the first."""

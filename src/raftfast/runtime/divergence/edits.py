@@ -1,0 +1,318 @@
+"""Keeps a process with other code than that in force from telling its callers anything wrong (PROTOCOL 14.4).
+
+It holds their answers for `witnesses`, and their awaited reads for a comparison. A process whose state is confirmed,
+and whose code is in force, has none of these hooks.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+
+from raftfast.core.member import FeedClient
+from raftfast.messages import Module
+from raftfast.runtime.driver import Driver
+from raftfast.runtime.ready import is_ready, leads
+
+from .changed_code import CodeWatch
+from .digests import NO_FORM, Basis, Digest, Digests
+from .interfaces import Code
+from .referee import UNKNOWN
+from .unconfirmed import Unconfirmed
+from .witnesses import Witnesses
+
+Later = Callable[[float, Callable[[], None]], object]
+"""Makes a call after so many seconds."""
+
+BUDGET = 10
+"""Comparisons for awaited reads take at most one part in so many of the time."""
+
+_START_TIMEOUTS = 10
+"""Node timeouts for which a start waits for a verdict, as long as nothing has differed."""
+
+WAY_OUT = (
+    "If this lasts, the edit has changed what a command does: pause its calls, or start the previous release and "
+    "raise the version; see docs/updating.md"
+)
+
+
+class Edits:
+    """One process's part. `wish` asks the leader for a comparison, and gets True if that must not wait."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        send: Callable[[int, Module], None],
+        code: Code,
+        digests: Digests,
+        later: Later,
+        watch: CodeWatch | None,
+        wish: Callable[[bool], None],
+    ) -> None:
+        member = self._member = driver.member
+        self._driver = driver
+        self._config = member.config
+        self._clock = driver.world.clock
+        self._code = code.in_force
+        self._digests = digests
+        self._later = later
+        self._watch = watch
+        self._wish = wish
+        self._own = Unconfirmed(member, self._code)
+        self.witnesses = Witnesses(driver, send, code, self._own)
+        self.witnesses.on_held = self._poll_later
+        self._is_polling = False
+        self._wished_at = -math.inf
+        self._has_reads = False
+        """Whether a read has had to wait since the last verdict."""
+        self._stopped_until = -math.inf
+        """While nothing is applied until a verdict comes: when to go on without it."""
+        self._brief_stops = 0
+        self._is_starting = not isinstance(member, FeedClient)
+        self._start_ends_at = math.inf
+        digests.basis = self.basis
+        if self._code.source:
+            self._code.on_change = self._on_change
+            member.doubt.has_seen_difference = lambda: self._code.difference() is not None
+            self._on_change(False)
+
+    def basis(self) -> Basis:
+        """Returns what the leader must know to weigh this process's digest."""
+        return Basis(self._own.first, self._own.is_in_force, self._code.source) if self._code.exists() else Basis()
+
+    @property
+    def may_vote(self) -> bool:
+        return not self._own.is_recording
+
+    @property
+    def wants_verdict(self) -> bool:
+        """Whether this process has a use for a comparison that another one has asked for."""
+        return self._has_reads or self._clock() < self._wished_at + self._config.node_timeout
+
+    def _on_change(self, is_switch: bool) -> None:
+        """A switch leaves all states unconfirmed, because no voter with the new code may have the right one yet."""
+        if is_switch:
+            self._own.add(self._member.applier.entry_index)
+        if self._code.exists():
+            self._set_hooks(is_on=True)  # after a restore, the session table is still the old one
+            self._update_start()
+            self._later(0.0, self._poll)
+
+    def _set_hooks(self, *, is_on: bool) -> None:
+        member = self._member
+        member.applier.on_commands = self._own.on_commands if is_on else None
+        member.proposals.pending.holds = self.witnesses.hold if is_on else None
+        member.barriers.may_serve = self._may_serve if is_on else None
+
+    # ------------------------------------------------------------------ time
+
+    def tick(self) -> None:
+        """Members call it about once a second."""
+        member = self._member
+        if self._code.source and leads(member) and self._own.is_in_force:
+            self._code.complete()
+        self._update_start()
+        if member.applier.on_commands is not None:
+            if member.node_id in member.raft.voters and not self._own.will_vouch and self._is_cheap:
+                self._ask(is_urgent=False)
+            self._poll()
+
+    def _poll_later(self) -> None:
+        if not self._is_polling:
+            self._is_polling = True
+            self._later(self._config.heartbeat_interval / 4, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._is_polling = False
+        self._poll()
+
+    def _poll(self) -> None:
+        """Repeats itself while anything waits."""
+        member = self._member
+        own = self._own
+        now = self._clock()
+        if member.closed or member.applier.on_commands is None:
+            return
+        if own.is_recording and (self._watch is None or self._watch.record_confirmation()):
+            own.is_recording = False
+            self.witnesses.on_confirmed(has_witness=False)
+            self._go_on()
+        if self._is_only_voter and not member.raft.doubt:
+            own.confirm(member.raft.last_applied, may_end=True)
+            self._put_in_force(now)
+        if -math.inf < self._stopped_until < now:
+            self._go_on()
+        self.witnesses.poll(now)
+        self._update_start()
+        held = member.proposals.pending.held_answers
+        is_pending = own.is_in_force and own.first > 0  # one verdict ends that
+        is_voter = member.node_id in member.raft.voters
+        is_urgent = self.witnesses.needs_comparison or member.doubt.start_waits_for or (is_pending and is_voter)
+        self._has_reads &= bool(member.barriers.confirmed_reads)
+        needs_verdict = is_urgent or is_pending or self._has_reads
+        if needs_verdict and now > self._wished_at + self._config.heartbeat_interval / 2:
+            self._ask(is_urgent=bool(is_urgent) and not own.is_wrong)
+        if needs_verdict or held or own.is_recording or self._stopped_until > -math.inf:
+            self._poll_later()
+        elif own.will_vouch and not member.installing:
+            own.has_differed = False
+            self._set_hooks(is_on=False)
+
+    def _ask(self, *, is_urgent: bool) -> None:
+        member = self._member
+        if not (member.installing or member.raft.doubt or self._own.is_recording or self._is_only_voter):
+            self._wished_at = self._clock()
+            self._wish(is_urgent)
+
+    @property
+    def _is_only_voter(self) -> bool:
+        """Its state is the only one that can count."""
+        return leads(self._member) and self._member.raft.voters == {self._member.node_id}
+
+    @property
+    def _is_cheap(self) -> bool:
+        """Whether a read can wait for a comparison that keeps to the budget."""
+        return BUDGET * self._digests.seconds < self._config.proposal_timeout / 2
+
+    @property
+    def _has_seen_difference(self) -> bool:
+        return self._own.has_differed or self._own.is_wrong or self._code.difference() is not None
+
+    # ------------------------------------------------------------------ the start
+
+    def _update_start(self) -> None:
+        """A rollout must not stop the last voter that can confirm the others, so it waits for this one."""
+        member = self._member
+        own = self._own
+        now = self._clock()
+        self._is_starting = self._is_starting and not is_ready(member, now)
+        if self._is_starting and not own.will_vouch and member.raft.leader_id and member.keeps_up(now):
+            patience = _START_TIMEOUTS * (self._config.node_timeout + self._digests.seconds)
+            self._start_ends_at = min(self._start_ends_at, now + patience)
+            if now > self._start_ends_at and not (own.first and self._has_seen_difference):
+                self._is_starting = False
+        reason = ""
+        if self._is_starting and not own.will_vouch:
+            names = ", ".join(self._code.other_commands()) or "a command"
+            reason = f"waiting until a comparison confirms this member's state, because of an edit of {names}"
+            reason += f". {WAY_OUT}" if self._has_seen_difference else ""
+        if reason != member.doubt.start_waits_for:
+            member.doubt.start_waits_for = reason
+            self._later(0.0, self._driver.schedule)
+
+    def _put_in_force(self, now: float) -> None:
+        if not self._own.is_in_force:
+            self._code.put()
+            self._limit_start(now)  # a full disk refuses that write
+
+    def _limit_start(self, now: float) -> None:
+        self._start_ends_at = min(self._start_ends_at, now + 2 * self._config.node_timeout + 4 * self._digests.seconds)
+
+    # ------------------------------------------------------------------ awaited reads
+
+    def _may_serve(self, deadline: float) -> bool:
+        member = self._member
+        if not (self._own.is_right_at(member.raft.last_applied) or self._is_only_voter):
+            is_in_time = self._is_cheap and self._clock() < deadline - self._config.node_timeout / 2
+            if is_in_time or self._has_seen_difference:
+                if not self._has_reads:
+                    self._has_reads = True
+                    self._driver.world.soon(self._ask_for_reads)
+                return False
+            member.count("reads_unconfirmed")
+            member.report(
+                "awaited reads no longer wait for a comparison, which takes too long. They may be wrong if this "
+                "release has changed what a command does; see docs/updating.md",
+                once="unconfirmed reads",
+            )
+        elif not self._own.is_in_force:
+            self._stop_briefly()
+        return True
+
+    def _ask_for_reads(self) -> None:
+        if not (self._member.closed or self._own.is_wrong):
+            self._ask(is_urgent=False)
+        self._poll_later()
+
+    def _stop_briefly(self) -> None:
+        """Applies nothing until the callers that are being answered have run."""
+
+        def end() -> None:
+            self._brief_stops -= 1
+            self._update_stop()
+
+        soon = self._driver.world.soon
+        self._brief_stops += 1
+        self._update_stop()
+        soon(partial(soon, end))
+
+    def _update_stop(self) -> None:
+        member = self._member
+        member.applier.is_stopped = self._brief_stops > 0 or self._stopped_until > -math.inf
+        if member.applier.is_stopped or member.raft.last_applied < member.raft.commit_index:
+            self._driver.schedule()
+
+    def _go_on(self) -> None:
+        """Serves the reads that may be served now, and applies entries again."""
+        member = self._member
+        self._has_reads = False
+        if not (member.installing or member.raft.doubt or member.closed) and member.failed_restore is None:
+            member.barriers.serve(member.raft.last_applied)
+            self._driver.world.answer(member.answers)
+        self._stopped_until = -math.inf
+        self._update_stop()
+
+    # ------------------------------------------------------------------ comparisons
+
+    def on_digest_begun(self) -> None:
+        """Applies nothing until the verdict if reads wait, or they would see later calls."""
+        member = self._member
+        if member.barriers.confirmed_reads and not self._own.is_right_at(member.raft.last_applied) and self._is_cheap:
+            self._stopped_until = self._clock() + self._config.node_timeout / 2 + 3 * self._digests.seconds
+            self._update_stop()
+            self._poll_later()
+
+    def on_no_verdict(self) -> None:
+        if self._stopped_until > -math.inf and not self._own.is_recording:
+            self._stopped_until = -math.inf
+            self._update_stop()
+
+    def on_verdict(self, index: int, verdict: Digest, digest: Digest) -> None:
+        """Takes the verdict for a `digest` of the present state, which was taken after the entry at `index`."""
+        member = self._member
+        own = self._own
+        now = self._clock()
+        if member.applier.on_commands is None:
+            return
+        if verdict.form == digest.form and verdict.state != digest.state:
+            if digest.basis.first:
+                own.on_overruled()
+                self.witnesses.on_overruled()
+                self._start_ends_at = math.inf
+            self._go_on()
+            return
+        if own.first and (verdict.form != digest.form or digest.form == NO_FORM):
+            member.report(
+                "this node's state can't be compared with that of the voters with other code for a command. If the "
+                "edit has changed what that command does, calls may be lost; see docs/updating.md",
+                once="edit",
+            )
+        is_voter = member.node_id in member.raft.voters
+        was_confirmed = not own.first
+        has_witness = not verdict.basis.first
+        own.confirm(index, may_end=has_witness or (is_voter and own.is_in_force))
+        if own.will_vouch and not was_confirmed and self._watch is not None:
+            member.doubt.confirmed_at = member.raft.last_applied
+            own.is_recording = not self._watch.record_confirmation()
+        if is_voter and verdict.basis.source == self._code.source:
+            self._put_in_force(now)
+        elif verdict.basis.source == UNKNOWN or own.is_in_force:
+            self._limit_start(now)
+        else:
+            self._is_starting = False
+        if not own.is_recording:
+            self.witnesses.on_confirmed(has_witness=has_witness)
+            self._go_on()
+        self._update_start()
+        self._poll_later()

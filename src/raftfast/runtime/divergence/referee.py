@@ -1,0 +1,85 @@
+"""The leader's rules for a comparison in which some states are unconfirmed (PROTOCOL 14.4)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+from raftfast.core.member import Member
+
+from .digests import Basis, Digest
+from .interfaces import CodeInForce
+
+NO_MAJORITY, UNKNOWN = "-", "?"
+"""What a verdict names instead of the source that should be in force."""
+
+Majority = Callable[[Sequence[Digest], int], Digest | None]
+"""Gives the verdict among confirmed states, for a number of voters."""
+
+
+def verdict_among(
+    votes: Mapping[str, Digest], voters: Collection[str], absent: Collection[str], majority: Majority
+) -> Digest | None:
+    """Returns the state that counts, or None if these votes do not tell. Unconfirmed states outvote nobody."""
+    if 2 * len(votes) <= len(voters):
+        return None
+    if confirmed := [vote for vote in votes.values() if not vote.basis.first]:
+        confirmed = [vote for vote in confirmed if vote.form == confirmed[0].form]
+        if len({vote.state for vote in confirmed}) == 1:
+            return confirmed[0]
+        return majority(confirmed, len(voters) - len(votes) + len(confirmed))
+    if any(each not in votes and each not in absent for each in voters):
+        return None  # that voter may have answered later calls
+    return max(votes.values(), key=lambda vote: vote.basis)
+
+
+class Referee:
+    """What a leader knows of the voters' code."""
+
+    def __init__(self, member: Member, code: CodeInForce) -> None:
+        self._member = member
+        self._code = code
+        self._bases: dict[str, Basis] = {}
+        self._term = 0
+
+    def note(self, node_id: str, basis: Basis) -> None:
+        """Takes what a member has last said of itself."""
+        if self._term != self._member.raft.current_term:
+            self._term = self._member.raft.current_term
+            self._bases.clear()
+        if basis.source:
+            self._bases[node_id] = basis
+
+    def _failed(self) -> set[str]:
+        return {node.id for node in self._member.state.nodes.values() if node.voter and node.failed}
+
+    def verdict(self, votes: Mapping[str, Digest], majority: Majority, now: float) -> Digest | None:
+        """Does `verdict_among`. Once an edit has made a difference, it waits for each voter that fails."""
+        failed_before = self._code.difference()
+        absent = self._failed() | self._member.doubt.killed_members(now)
+        if failed_before is not None:
+            absent = self._failed().intersection(failed_before)
+        return verdict_among(votes, self._member.raft.voters, absent, majority)
+
+    def wanted_source(self, verdict: Digest) -> str:
+        """Returns the source of most voters. If the code in force has no voter left, that of the verdict will do."""
+        voters = self._member.raft.voters
+        live = sorted(voters - self._failed())
+        bases = [self._bases[each] for each in live if each in self._bases]
+        for source, count in Counter(basis.source for basis in bases).most_common(1):
+            if 2 * count > len(voters):
+                return source
+        if len(bases) < len(live):
+            return UNKNOWN
+        return NO_MAJORITY if any(basis.is_in_force for basis in bases) else verdict.basis.source
+
+    def on_verdict(self, verdict: Digest, votes: Collection[Digest]) -> None:
+        """Notes in the log that an edit has made a difference, or that no voter has such code any more."""
+        is_noted = self._code.difference() is not None
+        if any(vote.basis.first and verdict.overrules(vote) for vote in votes):
+            if not is_noted:
+                self._code.note_difference(sorted(self._failed()))
+        elif is_noted:
+            bases = [self._bases.get(each) for each in self._member.raft.voters - self._failed()]
+            if all(basis and basis.is_in_force and not basis.first for basis in bases):
+                self._code.note_difference(None)

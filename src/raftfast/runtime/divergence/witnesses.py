@@ -1,0 +1,225 @@
+"""Holds the answers of an unconfirmed process until a confirmed member reports the same outcome (PROTOCOL 14.4).
+
+That member is the *witness*. It finds the outcome in its session table, so it reads no state.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple
+
+from raftfast.core.calls.pending import HeldAnswer, Proposal
+from raftfast.core.member import FeedClient
+from raftfast.core.metadata.session_table import Duplicate
+from raftfast.errors import UnknownOutcome
+from raftfast.hot import batch
+from raftfast.messages import Module
+from raftfast.runtime.driver import Driver
+from raftfast.statemachine import LeveledMachine
+
+from .digests import hash_of
+from .interfaces import Code
+from .unconfirmed import Unconfirmed
+
+OUTCOMES = int.from_bytes(b"raftsame")
+"""The id of the MODULE messages. Their data has a line for each entry."""
+
+_QUESTION = 16  # a client takes the lower types for those of its feed
+_REPORT = 17
+
+_UNKNOWN = b"?"
+_AGREED, _OTHER = b"agreed", b"other"
+
+_OTHER_CODE = "this process runs other code for a command than most voters"
+
+
+class _Question(NamedTuple):
+    key: bytes
+    at: int
+    """The index of the entry."""
+    size: int
+    """The number of its commands."""
+
+
+class Witnesses:
+    """Asks for the outcomes of this process's entries, and reports those of others."""
+
+    def __init__(self, driver: Driver, send: Callable[[int, Module], None], code: Code, own: Unconfirmed) -> None:
+        self._driver = driver
+        self._member = driver.member
+        self._clock = driver.world.clock
+        self._send = send
+        self._code = code
+        self._own = own
+        self._held = driver.member.proposals.pending.held_answers
+        self.on_held: Callable[[], None] = lambda: None
+        self._unasked: list[_Question] = []
+        self._witness = ""
+        """The member that has reported last. It alone is asked, until a report is late."""
+        self._asked_all_at = -math.inf
+        self._waiting: dict[tuple[int, _Question], float] = {}
+        """The questions that this member can't answer yet, each after its link, and since when."""
+        self._relayed: dict[bytes, tuple[int, float]] = {}
+        """The link of each client whose question this member has passed on, and when, by the entry's key."""
+
+    @property
+    def needs_comparison(self) -> bool:
+        """Whether an answer waits that no witness will confirm."""
+        return any(held.needs_state for held in self._held)
+
+    # ------------------------------------------------------------------ the asker
+
+    def hold(self, proposal: Proposal, results: Any) -> bool:
+        """Is `PendingProposals.holds`."""
+        member = self._member
+        index = max(member.applier.entry_index, member.raft.last_applied)
+        is_own = type(proposal.token) is batch.Batch and proposal.sequence > 0
+        if not is_own or self._own.is_right_at(index) or not self._code.in_force.may_have_calls(proposal.entry):
+            return False
+        self._held.append(HeldAnswer(proposal.key, proposal.token, results, index, member.sessions, self._clock()))
+        self._ask_soon(_Question(proposal.key, index, proposal.count))
+        if member.raft.is_leader and isinstance(member.state_machine, LeveledMachine):
+            member.state_machine.announce()  # the witness must learn of the commit
+        self.on_held()
+        return True
+
+    def _ask_soon(self, question: _Question) -> None:
+        self._unasked.append(question)
+        if len(self._unasked) == 1:
+            self._driver.world.soon(self._ask)
+
+    def _ask(self) -> None:
+        member = self._member
+        questions, self._unasked = self._unasked, []
+        message = Module(OUTCOMES, _QUESTION, b"\n".join(b"%b %d %d" % each for each in questions))
+        if isinstance(member, FeedClient):
+            links = [] if member.upstreams.current is None else [member.upstreams.current.info.link]
+        else:
+            linked = member.links.outbound
+            asked = [self._witness] if self._witness in linked else sorted(member.raft.voters & linked.keys())
+            links = [linked[each].link for each in asked]
+        for link in links:
+            self._send(link, message)
+
+    def poll(self, now: float) -> None:
+        """Asks again, and gives up. Call it often while answers are held."""
+        config = self._member.config
+        self._end(lambda held: held.index > self._own.checked_until and self._is_still_right(held), None)
+        self._end(lambda held: now > held.since + config.proposal_timeout, "no voter has confirmed its answer in time")
+        late = [held for held in self._held if now > held.since + config.heartbeat_interval]
+        if late and now > self._asked_all_at + config.heartbeat_interval:
+            self._asked_all_at = now
+            self._witness = ""
+            for held in late:
+                held.needs_state |= now > held.since + config.node_timeout / 3
+                self._ask_soon(_Question(held.key, held.index, held.token.count))
+
+    def _is_still_right(self, held: HeldAnswer) -> bool:
+        return held.sessions is self._member.sessions and self._own.is_right_at(held.index)
+
+    def on_confirmed(self, *, has_witness: bool) -> None:
+        """Lets the answers go that a comparison has confirmed, unless a witness will report their outcome."""
+        self._end(lambda held: (held.needs_state or not has_witness) and self._is_still_right(held), None)
+
+    def on_overruled(self) -> None:
+        self._end(lambda held: held.needs_state, "has got another state")
+
+    def _end(self, is_chosen: Callable[[HeldAnswer], bool], trouble: str | None) -> None:
+        member = self._member
+        rest = []
+        for held in self._held:
+            if not is_chosen(held):
+                rest.append(held)
+            elif trouble is None:
+                member.answer(held.token, held.results, None)
+            else:
+                member.answer(held.token, None, UnknownOutcome(f"{_OTHER_CODE}, and {trouble}; see docs/updating.md"))
+        if len(rest) < len(self._held):
+            self._held[:] = rest
+            self._driver.world.answer(member.answers)
+
+    def _on_reports(self, node_id: str, lines: Iterable[list[bytes]]) -> None:
+        reports = {key: (outcome, program) for key, outcome, program in lines}
+        self._witness = node_id
+        for key in [each for each in reports if each in self._relayed]:
+            self._send(self._relayed.pop(key)[0], Module(OUTCOMES, _REPORT, b" ".join((key, *reports[key]))))
+        same, other = set(), set()
+        for held in self._held:
+            if held.key in reports:
+                outcome, program = reports[held.key]
+                own = self._outcome(held.results or [None] * held.token.count)
+                if _UNKNOWN != own == outcome:
+                    same.add(held)
+                elif _UNKNOWN not in (own, outcome) and program == _AGREED and self._code.is_agreed():
+                    other.add(held)
+                else:  # another program may return a record with more fields
+                    held.needs_state = True
+        self._end(same.__contains__, None)
+        if other:
+            self._own.on_other_outcome()
+            self._end(other.__contains__, "has got another answer")
+
+    def _outcome(self, results: Sequence[Any]) -> bytes:
+        """The session table keeps no text of an error, so all failures are equal."""
+        if any(isinstance(each, UnknownOutcome) for each in results):
+            return _UNKNOWN
+        outcome_of = self._code.in_force.outcome_of
+        parts = [outcome_of(each) if isinstance(each, bytes) else each is None for each in results]
+        return hash_of([repr(parts).encode()]).encode()
+
+    # ------------------------------------------------------------------ the witness
+
+    def receive(self, link: int, node_id: str, message: Module) -> None:
+        """Takes a message of a member, or of a client, whose `node_id` is empty. Ignores a malformed one."""
+        lines = [line.split(b" ") for line in message.data.split(b"\n")]
+        if any(len(fields) != 3 for fields in lines):
+            return
+        if message.type == _REPORT and (node_id or isinstance(self._member, FeedClient)):
+            self._on_reports(node_id, lines)
+        elif message.type == _QUESTION and not isinstance(self._member, FeedClient):
+            for key, *numbers in lines:
+                if key.isascii() and all(each.isdigit() and len(each) < 20 for each in (key[41:], *numbers)):
+                    self._on_question(link, _Question(key, *map(int, numbers)), is_of_client=not node_id)
+            self.report()
+
+    def _on_question(self, link: int, question: _Question, *, is_of_client: bool) -> None:
+        now = self._clock()
+        self._waiting.setdefault((link, question), now)
+        if is_of_client and not self._own.will_vouch:
+            long_ago = now - self._member.config.proposal_timeout
+            while self._relayed and next(iter(self._relayed.values()))[1] < long_ago:
+                del self._relayed[next(iter(self._relayed))]
+            if self._relayed.pop(question.key, None):  # the client has asked again
+                self._witness = ""
+            self._relayed[question.key] = link, now
+            self._ask_soon(question)
+
+    def report(self) -> None:
+        """Answers the questions whose entries this member has applied to a confirmed state, with the code in force."""
+        member = self._member
+        own = self._own
+        long_ago = self._clock() - member.config.node_timeout
+        program = _AGREED if self._waiting and self._code.is_agreed() else _OTHER
+        lines: dict[int, list[bytes]] = {}
+        for (link, question), since in list(self._waiting.items()):
+            is_applied = question.at <= member.raft.last_applied and not member.installing
+            if is_applied and question.at > own.checked_until and own.is_right_at(question.at):
+                lines.setdefault(link, []).append(b" ".join((question.key, self._stored_outcome(question), program)))
+            elif since > long_ago and not is_applied:
+                continue
+            del self._waiting[link, question]  # without a report, the asker repeats it
+        member.applier.on_step = self.report if self._waiting else None
+        for link, reports in lines.items():
+            self._send(link, Module(OUTCOMES, _REPORT, b"\n".join(reports)))
+
+    def _stored_outcome(self, question: _Question) -> bytes:
+        known = self._member.sessions.status_of(question.key[:40].decode(), int(question.key[41:]))
+        if not (isinstance(known, Duplicate) and known.kept) or question.size > batch.MAX_ENTRY_COMMANDS:
+            return _UNKNOWN
+        if known.result is None:
+            return self._outcome([None] * question.size)
+        try:
+            return self._outcome(batch.unpack_results(known.result, question.size))
+        except ValueError:  # the question has another number of commands than the entry
+            return _UNKNOWN

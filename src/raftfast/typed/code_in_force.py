@@ -1,0 +1,119 @@
+"""The table with the code in force: the source of most voters, which gives calls their meaning (PROTOCOL 14.4)."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from raftfast.errors import RaftError
+from raftfast.runtime.command_context import detached_context
+from raftfast.runtime.divergence.digests import hash_of
+from raftfast.runtime.divergence.interfaces import CodeInForce
+from raftfast.version import since
+
+from .containers.tables.tables import Write
+from .router import CODE, OWN, Router
+from .state.own_errors import MARK
+from .state.state import State
+
+_SOURCE, _SWITCH, _DIFFERENCE = "source", "switch", "difference"
+"""The keys. A switch writes the second one too, and the third is `CodeInForce.difference`."""
+
+
+class CodeTable(CodeInForce):
+    """One process's view of that table."""
+
+    def __init__(self, router: Router, state: State, text: str, edited: Callable[[Any, int], list[str]]) -> None:
+        """`text` is the JSON `[version, {command: digests of its source}, ...]`.
+
+        `edited` gets such a list and the agreed version, and returns the commands that this process has otherwise.
+        """
+        self._router = router
+        self._tables = router.tables
+        self._inner = state._inner
+        self._text = text
+        self._edited = edited
+        self.source = hash_of([text.encode()])
+        self._seen: tuple[str, int] | None = None
+        self._switch = 0
+        self._names: list[str] = []
+        self._prefixes: tuple[bytes, ...] = ()
+        self._lacks_commands = True
+        self._writes: dict[str, asyncio.Task[None]] = {}
+        router.on_code = self._read
+        router.code_writes = self._writes_of_agreement
+        self._read()
+
+    def _read(self) -> None:
+        row = self._tables.table(CODE).get(_SOURCE)
+        agreed = self._inner.forms.agreed
+        seen = None if row is None or agreed is None else (row.text, agreed.version)
+        if seen != self._seen:
+            self._seen = seen
+            self._names = []
+            self._lacks_commands = True
+            if seen is not None and (found := json.loads(seen[0]))[0] >= seen[1]:  # or it lacks the agreed methods
+                self._names = [] if seen[0] == self._text else self._edited(found, seen[1])
+                self._lacks_commands = not self._inner.plan.methods.keys() <= found[1].keys()
+            self._prefixes = tuple(OWN + f"{name} ".encode() for name in self._names)
+        switch, self._switch = self._switch, self._tables.rev(CODE, _SWITCH)
+        self.on_change(switch != self._switch and self._tables._inner.applying != 0)
+
+    def exists(self) -> bool:
+        return self._seen is not None
+
+    def other_commands(self) -> Sequence[str]:
+        return self._names
+
+    def has_other_calls(self, commands: Sequence[bytes]) -> bool:
+        return any(command.startswith(self._prefixes) for command in commands)
+
+    def may_have_calls(self, entry: bytes) -> bool:
+        return OWN in entry
+
+    def outcome_of(self, answer: bytes) -> bytes:
+        """Leaves out the order of keys, and all of a declared error but its class."""
+        try:
+            found = json.loads(answer[len(MARK) :])[1][0] if answer.startswith(MARK) else [json.loads(answer)]
+            return json.dumps(found, sort_keys=True).encode()
+        except (ValueError, RecursionError):
+            return answer
+
+    def difference(self) -> list[str] | None:
+        row = self._tables.table(CODE).get(_DIFFERENCE)
+        return None if row is None else list(json.loads(row.text))
+
+    # ------------------------------------------------------------------ writes
+
+    def _writes_of_agreement(self, level: int) -> list[Write]:
+        """The code of a new program is in force from its first call on."""
+        if level < since.CODE_IN_FORCE or self._names or (self._seen is not None and self._seen[0] == self._text):
+            return []
+        return [(CODE, self._unchanged(), {_SOURCE: self._text}, 0.0)]
+
+    def complete(self) -> None:
+        if self._lacks_commands and self._router.runs_agreed_program and self._tables.level() >= since.CODE_IN_FORCE:
+            self._write(_SOURCE, {_SOURCE: self._text})
+
+    def put(self) -> None:
+        self._write(_SOURCE, {_SOURCE: self._text, _SWITCH: self.source})
+
+    def note_difference(self, failed: list[str] | None) -> None:
+        self._write(_DIFFERENCE, {_DIFFERENCE: None if failed is None else json.dumps(failed)})
+
+    def _unchanged(self, key: str = _SOURCE) -> dict[str, int]:
+        return {key: self._tables.rev(CODE, key)}
+
+    def _write(self, key: str, changes: dict[str, str | None]) -> None:
+        revs = self._unchanged(key)
+
+        async def write() -> None:
+            with suppress(RaftError):  # the caller tries again for as long as the write is due
+                await self._tables.write(CODE, revs, changes, 0.0)
+
+        loop = asyncio.get_running_loop()
+        if key not in self._writes or self._writes[key].done() or self._writes[key].get_loop() is not loop:
+            self._writes[key] = loop.create_task(write(), context=detached_context())

@@ -1,0 +1,592 @@
+"""Deploys that edit a command without a new version: rewrites and real changes, with rollbacks, clients and learners.
+
+Each state spells out what each call has meant to it. All answers and awaited reads must spell one history, which the
+cluster keeps, and in which each call means what the code in force does. A run deploys either beside the usual faults, or
+in an episode without other faults.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from raftfast.core.member import Need
+from raftfast.errors import InvariantViolation, StorageError
+from raftfast.messages import Module
+from raftfast.runtime.divergence.changed_code import CodeWatch
+from raftfast.runtime.divergence.comparison import Comparison, Pace
+from raftfast.runtime.divergence.interfaces import Change, Code, CodeInForce
+from raftfast.runtime.procedures import Procedure
+from raftfast.runtime.ready import is_ready
+from raftfast.testing.checks.invariants import BrokenInvariant
+from raftfast.testing.checks.workload import Barrier, Operation, default_command
+from raftfast.testing.machine import Registers
+from raftfast.testing.world.process import SimulatedNode
+
+from .client_runs import ClientSimulation, SimulatedClient, _Process
+from .repairs import _Files
+
+__all__ = ["EPISODES", "Edits"]
+
+_CHANGED = b"r0 "
+"""The calls that a real change gives another meaning. All calls of registers belong to the edited command."""
+
+_LETTERS = "abcdefghijklmnopqrstuvwxyz"
+
+
+class Release(NamedTuple):
+    """Each has another source. Only another `meaning` is a real change."""
+
+    number: int
+    meaning: str
+    is_vouched_for: bool = False
+
+
+class History(Registers):
+    """Registers, which the usual checks compare, and a letter for each `_CHANGED` call, which may differ.
+
+    Two registers stand for the table with the code in force.
+    """
+
+    letters = ""
+    node: _Edited | None = None
+
+    def apply(self, index: int, command: bytes) -> bytes | None:
+        before = self.values.get(b"code")
+        answer = super().apply(index, command)
+        if self.node is not None and command.startswith(_CHANGED):
+            self.node.simulation.in_force[len(self.letters)] = self.meanings
+            self.letters += self.node.running.meaning
+        elif self.node is not None and self.values.get(b"code") != before:
+            self.node.code.on_change(before is not None)
+        return answer
+
+    @property
+    def meanings(self) -> str:
+        """Those of all releases that have been in force. The last one still is."""
+        return self.values.get(b"code", b"0 a").split()[1].decode()
+
+    def snapshot(self) -> Iterable[bytes]:
+        return [self.letters.encode() + b"\n", *super().snapshot()]
+
+    def restore(self, pieces: Iterable[bytes]) -> None:
+        letters, _, rest = b"".join(pieces).partition(b"\n")
+        self.letters = letters.decode()
+        super().restore([rest])
+        if self.node is not None:
+            self.node.code.on_change(False)
+
+    def compared_state(self) -> tuple[str, list[bytes]]:
+        return "1", [self.letters.encode()]
+
+
+def _registers_of(history: Any) -> bytes:
+    return b"".join(Registers.snapshot(history))
+
+
+class _Code(Code, CodeInForce):
+    def __init__(self, node: _Edited) -> None:
+        self._node = node
+        self._release = node.running
+        self._values = lambda: node.history.values
+        self._writes: dict[bytes, Operation] = {}
+        self.text = self.source = str(self._release.number)
+        self.in_force = self
+
+    def changes_since(self, text: str) -> list[Change]:
+        return [] if text == self.text or self._release.is_vouched_for else [Change("write", b"", "its body")]
+
+    def exists(self) -> bool:
+        return b"code" in self._values()
+
+    def other_commands(self) -> list[str]:
+        return ["write"] if self.exists() and int(self._values()[b"code"].split()[0]) != self._release.number else []
+
+    def has_other_calls(self, commands: Sequence[bytes]) -> bool:
+        return bool(self.other_commands()) and any(each.partition(b" ")[2].startswith(b"r") for each in commands)
+
+    def may_have_calls(self, entry: bytes) -> bool:
+        return b" r" in entry
+
+    def put(self) -> None:
+        meanings = self._node.history.meanings + self._release.meaning
+        self._write(b"code", b"%d %s" % (self._release.number, meanings.encode()))
+
+    def complete(self) -> None:
+        if not self.exists() and self._node.simulation.cluster_id:
+            self.put()
+
+    def difference(self) -> list[str] | None:
+        value = self._values().get(b"differs", b"")
+        return value.decode().split()[1:] if value.startswith(b"yes") else None
+
+    def note_difference(self, failed: list[str] | None) -> None:
+        self._write(b"differs", b"no" if failed is None else " ".join(["yes", *failed]).encode())
+
+    def _write(self, key: bytes, value: bytes) -> None:
+        if key not in self._writes or self._writes[key].state != "open":
+            self._writes[key] = self._node.simulation.propose(self._node, b"%s %s" % (key, value))
+
+
+class _Edited(SimulatedNode):
+    """Runs what `raftfast.node.divergence` runs on a real member or client."""
+
+    simulation: Edits
+    release = running = Release(0, "a")
+    """For the next start, and of the last one."""
+    history: Any = None
+    """Its machine, or the last one if it is down."""
+    gave_up_at = -1.0
+    """When it has last served a read that had waited too long for a comparison."""
+
+    def _attach(self) -> None:
+        simulation = self.simulation
+        was_keeper = self.history is not None and self.running.meaning != self.release.meaning
+        self.running = self.release
+        machine = self.machine
+        self.history = machine.inner
+        self.history.node = self
+        self.code = _Code(self)
+        machine.compared_state = self.history.compared_state
+        machine.apply = partial(self._apply, machine)
+        self.member.on_module = self._on_module
+        self.member.count = partial(self._count, self.member)
+        if was_keeper:
+            simulation.excuse_unless_kept()
+
+    def _apply(self, machine: Any, index: int, command: bytes) -> bytes:
+        """Adds the history to the answer, once the usual checks have seen it."""
+        answer: bytes = type(machine).apply(machine, index, command)
+        if not command.partition(b" ")[2].startswith(b"r"):
+            return answer + b"|0"
+        letters = machine.inner.letters
+        self.simulation.histories[zlib.crc32(letters.encode())] = letters
+        return b"%b|%d" % (answer, zlib.crc32(letters.encode()))
+
+    def _count(self, member: Any, name: str, *amount: int) -> None:
+        type(member).count(member, name, *amount)
+        if name == "reads_unconfirmed":
+            self.gave_up_at = self._timeline.now
+
+    def _compare(self, files: _Files, watch: CodeWatch | None) -> None:
+        self.comparison = Comparison(self.driver, self._send, self.code, files, self.simulation.pace, self.later, watch)
+
+    def _send(self, link: int, message: Module) -> None:
+        if link in self.driver.links:
+            self.driver.links[link].send(message)
+
+    def _on_module(self, link: int, node_id: str, message: Module) -> None:
+        if message.module_id in self.comparison.handlers:
+            self.comparison.handlers[message.module_id](link, node_id, message)
+
+    def log(self, severity: int, text: str) -> None:
+        super().log(severity, text)
+        self.simulation.repair_count += "installs a snapshot, because" in text or "loads the state again" in text
+
+
+class _Client(_Edited, SimulatedClient):
+    def start(self) -> None:
+        super().start()
+        self._attach()
+        self._compare(_Files(), None)
+
+
+class _Node(_Edited, _Process):
+    def __init__(self, simulation: Edits, number: int) -> None:
+        super().__init__(simulation, number)
+        self.release = simulation.release
+        self._files = _Files()
+
+    def start(self) -> None:
+        super().start()
+        self._attach()
+        self._watch = CodeWatch(self.driver, self.code, self._files)
+        try:
+            self._watch.check()
+        except StorageError as refusal:
+            self.note("refuses", refusal)
+            self.vouch()
+            return
+        self._compare(self._files, self._watch)
+        self._run_procedure(self._watch.record())
+        self.later(self.simulation.pace.tick, self._tick)
+
+    def vouch(self) -> None:
+        """Restarts the node as an operator does who sets RAFTFAST_REPLAY, and so accepts another history."""
+        self.simulation.excuse("an operator has vouched for a replay")
+        self.release = self.release._replace(is_vouched_for=True)
+        self.crash()
+        self.start()
+
+    def wipe(self, *, new_address: bool = False) -> None:
+        super().wipe(new_address=new_address)
+        self._files = _Files()
+        self.history = None
+        self.simulation.excuse_unless_kept()
+
+    def tell(self, event: Any) -> None:
+        super().tell(event)
+        if event.kind == "snapshot-installed" and not self.member.counters.get("states_repaired"):
+            self.simulation.excuse_unless_kept()  # it has been away for so long that its state was replaced
+
+    def _tick(self) -> None:
+        self.later(self.simulation.pace.tick, self._tick)
+        self._watch.tick()
+        self.comparison.tick()
+
+    def _stop_gracefully(self, down: float) -> Procedure[None]:
+        yield from self._watch.end()
+        self.stop()
+        self.simulation.restart_later(self, down)
+
+    def node_fails(self, error: BaseException) -> None:
+        if isinstance(error, InvariantViolation) and "in spite of" in str(error):
+            self.simulation.excuse_or_fail(f"node {self.number} has stopped: {error}")
+            self._timeline.soon(self.simulation.restart_later, self, self.config.node_timeout)
+        else:
+            super().node_fails(error)
+
+
+class Edits(ClientSimulation):
+    """One run. It has the `episodes` with these names, or faults if there is none. Each other seed draws one."""
+
+    nodes: list[_Node]
+    clients: list[_Client]
+
+    def __init__(self, seed: int, nodes: int, *, keep: int = 400, episodes: Iterable[str] | None = None) -> None:
+        self.release = Release(0, "a")
+        self._releases = [self.release]
+        self.histories = {0: ""}
+        self.in_force: dict[int, str] = {}
+        """`History.meanings` at each position of a history."""
+        self.told = ""
+        """The longest history that an answer or an awaited read has shown."""
+        self.repair_count = 0
+        self.losses: list[str] = []
+        """The excused ones."""
+        self._is_excused = False
+        self._is_calm = False
+        self._voter_ids: frozenset[str] = frozenset()
+        super().__init__(
+            seed, nodes, clients=0, state_machine=History, command=default_command, digest=_registers_of, keep=keep
+        )
+        self._timeout = self.config.node_timeout
+        self._episodes = self.rng.sample(EPISODES, seed % 2) if episodes is None else list(episodes)
+        self._acknowledged, self.workload.acknowledged = self.workload.acknowledged, self._on_answer
+        self._read, self.workload.read = self.workload.read, self._on_read
+
+    @property
+    def pace(self) -> Pace:
+        timeout = self.config.node_timeout
+        return Pace(timeout / 2, 2 * timeout, 2, 1, timeout / 4, 4 * timeout)
+
+    def _new_node(self) -> SimulatedNode:
+        self.nodes.append(_Node(self, self.nodes[-1].number + 1 if self.nodes else 1))
+        return self.nodes[-1]
+
+    def _disturb_later(self) -> None:
+        if self.storm.is_active:
+            super()._disturb_later()
+
+    def run(self, duration: float | None = None) -> None:
+        self.form()
+        self.clients += [_Client(self, number, None) for number in range(101, self.rng.choice((102, 102, 103)))]
+        for client in self.clients:
+            client.start()
+        if self._episodes:
+            self.heal()
+        self._settle()
+        self._watch_voters()
+        end = self.timeline.now + (self._timeout * self.rng.uniform(4, 10) if duration is None else duration)
+        if not self._episodes:
+            self.workload.begin(self.rng.choice((3.0, 10.0)) / self._timeout)
+            self.storm.begin()
+            self._disturb_later()
+            while self.timeline.now < end:
+                self._draw_restart()
+                self.run_for(self._timeout * self.rng.uniform(0.2, 1.5))
+            self.storm.end()
+            self.heal()
+            self.workload.end()
+            self._finish_deploy()
+        self._is_calm = True
+        for name in self._episodes:
+            self.trace.note(self.timeline.now, 0, "episode", name)
+            getattr(self, name)()
+            self._finish_deploy()
+        self.workload.check_end()
+
+    # ------------------------------------------------------------------ the checks
+
+    def _on_answer(self, operation: Operation, result: bytes | None) -> None:
+        if result is not None:
+            result, _, checksum = result.rpartition(b"|")
+            self._check(self.histories[int(checksum)], f"the answer to operation {operation.number}")
+        self._acknowledged(operation, result)
+
+    def _on_read(self, barrier: Barrier, node: _Edited) -> None:
+        if node.member is not None and node.gave_up_at < self.timeline.now:
+            self._check(node.history.letters, f"a read at node {node.number}")
+        elif self._is_calm and node.member is not None:
+            raise BrokenInvariant(f"node {node.number} has served a read without a comparison")
+        self._read(barrier, node)
+
+    def _check(self, letters: str, what: str) -> None:
+        if self.told.startswith(letters):
+            return
+        if not letters.startswith(self.told):
+            self.excuse_or_fail(f"{what} shows the history {letters}, but callers were told {self.told}")
+        elif any(letters[at] not in self.in_force[at][-2:] for at in range(len(self.told), len(letters))):
+            # After a switch, the former code counts too, until a voter with the new one has the right state.
+            self.excuse_or_fail(f"{what} shows the history {letters}, whose code was not in force")
+        self.told = letters
+
+    def _watch_voters(self) -> None:
+        """Looks for the one case in which a call may be lost, which begins with the loss of a voter."""
+        self.timeline.at(self.timeline.now + self._timeout / 20, self._watch_voters)
+        if (leader := self.leader()) is not None:
+            former, self._voter_ids = self._voter_ids, frozenset(leader.member.raft.voters)
+            is_caught = leader.code.difference() is not None
+            lost = self._lost(leader) & set(leader.code.difference() or ()) if is_caught else self._lost(leader)
+            if lost or former - self._voter_ids:
+                self.excuse_unless_kept(lost)
+
+    def _lost(self, leader: _Node) -> set[str]:
+        killed = {it.node_id for it in self.nodes if it.member and it.member.doubt.need is Need.SNAPSHOT}
+        return killed | {it.id for it in leader.member.state.nodes.values() if it.voter and it.failed}
+
+    def excuse_unless_kept(self, lost: Iterable[str] = ()) -> None:
+        """A call may be lost if no voter is left that has the code in force, and the history that callers were told."""
+        histories = [node.history for node in self.nodes if node.history is not None]
+        meaning = max((each.meanings for each in histories), key=len, default="a")[-1]
+        for node in self.nodes:
+            if node.history and node.node_id in self._voter_ids.difference(lost) and node.running.meaning == meaning:
+                letters = node.history.letters
+                if (letters + meaning * len(self.told)).startswith(self.told):
+                    return
+        self.excuse("the last voter with the code in force is lost")
+
+    def excuse(self, reason: str) -> None:
+        """Ends the checks of the history until the deploy is over. An episode has no excuse."""
+        if not (self._is_excused or self._is_calm):
+            self.trace.note(self.timeline.now, 0, "excused", reason)
+            self._is_excused = True
+
+    def excuse_or_fail(self, reason: str) -> None:
+        if not self._is_excused:
+            self.fail(reason)
+        self.trace.note(self.timeline.now, 0, "lost", reason)
+        self.losses.append(reason)
+
+    # ------------------------------------------------------------------ deploys
+
+    def _make_release(self, *, is_change: bool) -> Release:
+        number = len(self._releases)
+        self.release = Release(number, _LETTERS[number] if is_change else self.release.meaning)
+        self._releases.append(self.release)
+        return self.release
+
+    def _draw_restart(self) -> None:
+        """Gives some process the newest release, or the one before. Now and then there is a new one."""
+        rng = self.rng
+        if len(self._releases) == 1 or rng.random() < 0.1:
+            self._make_release(is_change=rng.random() < 0.7)
+        node = rng.choice([*self.nodes, *self.nodes, *self.clients])
+        node.release = self._releases[-2] if rng.random() < 0.2 else self.release
+        node.note("deploy", node.release)
+        if node.is_client or rng.random() < 0.25:
+            node.crash()
+            self.restart_later(node, self._timeout * rng.random())
+        else:
+            node.stop_gracefully(self._timeout * rng.random())
+
+    def _finish_deploy(self) -> None:
+        """Gives all processes the last release. A rollout that stalls gets the ways out that the manual names."""
+        for turn in range(40):
+            for node in [*self.nodes, *self.clients]:
+                node.release = self.release if node.release.number != self.release.number else node.release
+                if node.is_client and (not node.is_up or node.running.number != self.release.number):
+                    node.crash()
+                    node.start()
+            outdated = [node for node in self.nodes if node.running.number != self.release.number]
+            for node in outdated:
+                node.stop_gracefully(0.01)
+            if not outdated and self.run_until(self._is_settled, self._timeout):
+                break
+            self.run_for(self._timeout / 4)
+            self.bring_in_lost()
+            if turn % 8 == 7 and not self._is_calm:
+                for node in self.nodes:
+                    if node.member and node.member.doubt.need >= Need.SNAPSHOT:
+                        node.vouch()
+        self._settle()
+
+    def _is_settled(self) -> bool:
+        """Each process keeps its own answers for its callers, so the session tables may differ."""
+        leader = self.leader()
+        if leader is None or self.workload.open or not leader.code.exists():
+            return False
+        return leader.code.difference() is None and all(
+            node.is_up
+            and not node.stopping
+            and is_ready(node.member)
+            and node.member.raft.last_applied == leader.member.raft.log.last_index
+            and node.history.letters == leader.history.letters
+            and not (node.code.other_commands() or node.member.sessions.unconfirmed[0])
+            for node in [*self.nodes, *self.clients]
+        )
+
+    def _settle(self) -> None:
+        for _ in range(30):
+            if self.run_until(self._is_settled, self._timeout):
+                break
+            self.bring_in_lost()
+        else:
+            states = [
+                (node.number, node.history.letters, node.member.sessions.unconfirmed, node.code.other_commands())
+                for node in [*self.nodes, *self.clients]
+                if node.is_up
+            ]
+            self.fail(f"the deploy does not end: {states}")
+        letters = self.nodes[0].history.letters
+        if not letters.startswith(self.told):
+            self.excuse_or_fail(f"the cluster has the history {letters}, but callers were told {self.told}")
+        self.told = letters
+        self._is_excused = False
+
+    # ------------------------------------------------------------------ episodes
+
+    def _voters(self) -> list[_Node]:
+        voters = [node for node in self.nodes if node.node_id in self.leader().member.raft.voters]
+        return self.rng.sample(voters, len(voters))
+
+    def _call_ready(self, timeouts: float, calls: list[Any] | None = None) -> None:
+        """Calls and reads the processes that are ready, as a load balancer does."""
+        for _ in range(round(10 * timeouts)):
+            ready = [it for it in [*self.nodes, *self.clients] if it.is_up and not it.stopping and is_ready(it.member)]
+            if ready:
+                node = self.rng.choice(ready)
+                call = self.read(node) if self.rng.random() < 0.3 else self.propose(node, default_command(self.rng))
+                if calls is not None:
+                    calls.append((node, node.life, call))
+            self.run_for(self._timeout / 10)
+
+    def _restart_with(self, node: _Node, release: Release, calls: list[Any] | None = None, patience: int = 10) -> bool:
+        """Restarts a member gracefully, under load. Returns whether it becomes ready in so many node timeouts."""
+        node.release = release
+        node.stop_gracefully(self._timeout * self.rng.random())
+        for _ in range(5 * patience):
+            self._call_ready(0.2, calls)
+            if node.running is release and node.is_up and is_ready(node.member):
+                return True
+        return False
+
+    def rewrite(self) -> None:
+        """No call fails and nobody is repaired, also in a hasty rollout with a rollback, and with old clients."""
+        former, count = self.release, self.repair_count
+        release = self._make_release(is_change=False)
+        voters = self._voters()
+        steps = [(node, release) for node in self.rng.sample(self.nodes, len(self.nodes))]
+        if self.rng.random() < 0.3:
+            steps[2:2] = [(steps[0][0], former), steps[0]]
+        calls: list[Any] = []
+        for node, each in steps:
+            if not self._restart_with(node, each, calls):
+                self.fail(f"node {node.number} does not become ready with a rewrite")
+        self._call_ready(1, calls)
+        self.run_until(lambda: not self.workload.open, 5 * self._timeout)
+        failed = [call for node, life, call in calls if call.state != "done" and node.life == life]
+        if failed and len(voters) > 2 and self.config.session_result_bytes:
+            self.fail(f"a rewrite has made calls fail: {failed}")
+        if self.repair_count > count:
+            self.fail("a rewrite has caused a repair")
+
+    def rewrite_loses_a_voter(self) -> None:
+        """A sound quorum goes on serving, even if the last voter with the old code is lost."""
+        voters = self._voters()
+        if len(voters) < 3:
+            return
+        release = self._make_release(is_change=False)
+        *updated, second, last = voters
+        for node in updated:
+            self._restart_with(node, release)
+        second.release = release
+        second.stop_gracefully(self._timeout)
+        self._call_ready(self.rng.uniform(0.2, 1.2))
+        last.crash()
+        self._call_ready(6)
+        calls = [self.propose(node, default_command(self.rng)) for node in voters[:-1]]
+        self.run_until(lambda: not self.workload.open, 5 * self._timeout)
+        if not all(call.state == "done" for call in calls) or not all(is_ready(it.member) for it in voters[:-1]):
+            self.fail(f"a sound quorum does not serve: {calls}")
+        last.release = release
+        last.start()
+
+    def change(self) -> None:
+        """A real change loses nothing, whether a member becomes ready or not. The next one waits for that."""
+        former = self.release
+        release = self._make_release(is_change=True)
+        if self.rng.random() < 0.5:
+            self.clients[0].release = release
+            self.clients[0].crash()
+            self.clients[0].start()
+        voters = self._voters()
+        for node in voters:
+            if len(voters) > 1:
+                self._update_or_rest(node, release)
+                self._call_ready(self.rng.random())
+            if node is voters[0] and self.rng.random() < 0.2:
+                self._update_or_rest(node, former)
+                self._update_or_rest(node, release)
+
+    def _update_or_rest(self, node: _Node, release: Release) -> None:
+        if not (
+            self._restart_with(node, release, patience=4)
+            or self.run_until(lambda: node.is_up and is_ready(node.member), 20 * self._timeout)
+        ):
+            self.fail(f"node {node.number} does not become ready, although no call differs any more")
+
+    def change_and_restart(self) -> None:
+        """Members that have applied calls with the wrong code restart, and then outnumber the right one."""
+        voters = self._voters()
+        if len(voters) < 3:
+            return
+        former = self.release
+        wrong = self._make_release(is_change=True)
+        self.release = former
+        first = voters[0]
+        self._update_or_rest(first, wrong)
+        for _ in range(2):
+            self.propose(voters[-1], _CHANGED + b"1")
+            self.run_until(lambda: not self.workload.open, self._timeout)
+            first.now(first.compact)
+            first.release = former
+            first.stop_gracefully(0.01)
+            self.run_until(lambda: first.running is former, self._timeout)
+            self._call_ready(0.5)
+            self.propose(first, _CHANGED + b"2")
+            self._call_ready(0.5)
+            self._update_or_rest(first, wrong)
+
+    def change_and_power_cut(self) -> None:
+        """All voters are killed soon after the switch. The one with the old code must not win by that."""
+        voters = self._voters()
+        if len(voters) < 3:
+            return
+        release = self._make_release(is_change=True)
+        for node in voters[: len(voters) // 2 + 1]:
+            self._update_or_rest(node, release)
+        self.propose(voters[0], _CHANGED + b"1")
+        self.run_until(lambda: not self.workload.open, self._timeout)
+        for node in voters:
+            node.crash(power=True)
+        for node in voters:
+            node.start()
+        self._call_ready(3)
+        for node in voters[len(voters) // 2 + 1 :]:
+            self._update_or_rest(node, release)
+
+
+EPISODES = ("rewrite", "rewrite_loses_a_voter", "change", "change_and_restart", "change_and_power_cut")
