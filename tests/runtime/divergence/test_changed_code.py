@@ -273,7 +273,7 @@ async def test_member_that_has_only_stored_a_call_of_new_code_does_not_replay_it
         await cluster.nodes[0].state.clear()
         await asyncio.gather(*(node.close() for node in cluster.nodes))
         await deployed(cluster, kinds, shops["changed"], [0, 1])
-        await until(lambda: all(node.ready for node in cluster.nodes[:2]))
+        await until(lambda: all(node.ready and not node._member().applier.on_commands for node in cluster.nodes[:2]))
         with monkeypatch.context() as patch:
             patch.setattr(Doubt, "_tell", lambda self, need: None)  # so it stays in doubt
             await deployed(cluster, kinds, shops["changed"], [2])
@@ -286,8 +286,8 @@ async def test_member_that_has_only_stored_a_call_of_new_code_does_not_replay_it
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick_comparisons")
-async def test_member_with_a_changed_command_stops_at_its_third_repair(shops, tmp_path) -> None:
-    async with site(tmp_path, 3, each=lambda: {"state": shops["first"]()}) as made:
+async def test_member_with_a_changed_command_stops_at_its_third_repair_below_level_6(shops, tmp_path) -> None:
+    async with site(tmp_path, 3, settings={"max_level": 5}, each=lambda: {"state": shops["first"]()}) as made:
         sound = made.members[1]
         await made.members[0].close()
         odd = await made.server(0, state=shops["changed"]())

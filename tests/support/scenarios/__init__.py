@@ -6,6 +6,7 @@
 | `expiry` | `expiry` | `service` |
 | `changes` | `administrators` | `change_history` |
 | `clients` | `client_runs` | `client_checks`, `client_readiness`, `restores` |
+| `edits` | `edits` | `client_runs` |
 | `overload` | `overload` | `service` |
 | `majority` | `sound_majority` | `lasting_faults`, `service` |
 | `transfers` | `transfer` | |

@@ -1,17 +1,20 @@
 """Deploys that edit a command without a new version: rewrites and real changes, with rollbacks, clients and learners.
 
 Each state spells out what each call has meant to it. All answers and awaited reads must spell one history, which the
-cluster keeps, and in which each call means what the code in force does. A run deploys either beside the usual faults, or
-in an episode without other faults.
+cluster keeps, and in which each call means what the code in force does. A run deploys either beside the usual faults,
+or in an episode without other faults.
 """
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from functools import partial
+from random import Random
 from typing import Any, NamedTuple
 
+from raftfast import Config
 from raftfast.core.member import Need
 from raftfast.errors import InvariantViolation, StorageError
 from raftfast.messages import Module
@@ -267,13 +270,16 @@ class Edits(ClientSimulation):
         self.losses: list[str] = []
         """The excused ones."""
         self._is_excused = False
+        self._has_lost_state = False
+        """Whether a fault may have taken the only state in which some calls had the code in force."""
         self._is_calm = False
         self._voter_ids: frozenset[str] = frozenset()
-        super().__init__(
-            seed, nodes, clients=0, state_machine=History, command=default_command, digest=_registers_of, keep=keep
-        )
+        self._episodes = Random(seed).sample(EPISODES, seed % 2) if episodes is None else list(episodes)
+        # With the small limits of a drawn configuration, no member catches up on a slow link.
+        config = Config(node_timeout=1.0) if "rewrite_on_slow_links" in self._episodes else None
+        machine = {"state_machine": History, "command": default_command, "digest": _registers_of}
+        super().__init__(seed, nodes, clients=0, config=config, keep=keep, **machine)
         self._timeout = self.config.node_timeout
-        self._episodes = self.rng.sample(EPISODES, seed % 2) if episodes is None else list(episodes)
         self._acknowledged, self.workload.acknowledged = self.workload.acknowledged, self._on_answer
         self._read, self.workload.read = self.workload.read, self._on_read
 
@@ -338,8 +344,9 @@ class Edits(ClientSimulation):
             return
         if not letters.startswith(self.told):
             self.excuse_or_fail(f"{what} shows the history {letters}, but callers were told {self.told}")
-        elif any(letters[at] not in self.in_force[at][-2:] for at in range(len(self.told), len(letters))):
-            # After a switch, the former code counts too, until a voter with the new one has the right state.
+        # After a switch, the former code counts too, until a voter with the new one has the right state.
+        is_in_force = all(letters[at] in self.in_force[at][-2:] for at in range(len(self.told), len(letters)))
+        if not (is_in_force or self._has_lost_state):
             self.excuse_or_fail(f"{what} shows the history {letters}, whose code was not in force")
         self.told = letters
 
@@ -359,6 +366,7 @@ class Edits(ClientSimulation):
 
     def excuse_unless_kept(self, lost: Iterable[str] = ()) -> None:
         """A call may be lost if no voter is left that has the code in force, and the history that callers were told."""
+        self._has_lost_state = not self._is_calm
         histories = [node.history for node in self.nodes if node.history is not None]
         meaning = max((each.meanings for each in histories), key=len, default="a")[-1]
         for node in self.nodes:
@@ -454,7 +462,7 @@ class Edits(ClientSimulation):
         if not letters.startswith(self.told):
             self.excuse_or_fail(f"the cluster has the history {letters}, but callers were told {self.told}")
         self.told = letters
-        self._is_excused = False
+        self._is_excused = self._has_lost_state = False
 
     # ------------------------------------------------------------------ episodes
 
@@ -502,6 +510,12 @@ class Edits(ClientSimulation):
             self.fail(f"a rewrite has made calls fail: {failed}")
         if self.repair_count > count:
             self.fail("a rewrite has caused a repair")
+
+    def rewrite_on_slow_links(self) -> None:
+        """A round trip takes a seventh of the node timeout."""
+        self.network.faults = replace(self.faults, delay=self._timeout / 10)
+        self.rewrite()
+        self.network.faults = self.faults
 
     def rewrite_loses_a_voter(self) -> None:
         """A sound quorum goes on serving, even if the last voter with the old code is lost."""
@@ -589,4 +603,11 @@ class Edits(ClientSimulation):
             self._update_or_rest(node, release)
 
 
-EPISODES = ("rewrite", "rewrite_loses_a_voter", "change", "change_and_restart", "change_and_power_cut")
+EPISODES = (
+    "rewrite",
+    "rewrite_on_slow_links",
+    "rewrite_loses_a_voter",
+    "change",
+    "change_and_restart",
+    "change_and_power_cut",
+)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 
+from raftfast.core.consensus import ProgressState
 from raftfast.core.member import Member
 
 from .digests import Basis, Digest
@@ -55,11 +56,14 @@ class Referee:
 
     def verdict(self, votes: Mapping[str, Digest], majority: Majority, now: float) -> Digest | None:
         """Does `verdict_among`. Once an edit has made a difference, it waits for each voter that fails."""
+        raft = self._member.raft
+        killed = self._member.doubt.killed_members(now)
         failed_before = self._code.difference()
-        absent = self._failed() | self._member.doubt.killed_members(now)
-        if failed_before is not None:
-            absent = self._failed().intersection(failed_before)
-        return verdict_among(votes, self._member.raft.voters, absent, majority)
+        absent = self._failed() | killed if failed_before is None else self._failed().intersection(failed_before)
+        # A snapshot replaces their states anyway, and calls must not wait for as long as that takes.
+        peers = {} if raft.leadership is None else raft.leadership.peers
+        absent |= {each for each, it in peers.items() if it.state is ProgressState.SNAPSHOT and it.linked} - killed
+        return verdict_among(votes, raft.voters, absent, majority)
 
     def wanted_source(self, verdict: Digest) -> str:
         """Returns the source of most voters. If the code in force has no voter left, that of the verdict will do."""

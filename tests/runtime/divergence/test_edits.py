@@ -1,0 +1,239 @@
+"""A command that is edited without a new version loses no acknowledged call, and a rewrite fails none."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from client_cluster import Site, site, until
+from raftfast import CommandFailed, Node, Rejected, UnknownOutcome, cli
+from raftfast.node.internals import run_of
+from raftfast.typed.router import CODE
+from written_releases import Releases
+
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_comparisons")]
+
+NOTES = """
+import raftfast
+
+class Notes(raftfast.State, version={version}):
+    notes: dict[str, str]
+
+    @raftfast.command
+    def note(self, key: str, text: str | None) -> None:
+        {body}
+
+    @raftfast.command
+    def count(self) -> int:
+        return len(self.notes)
+{more}
+"""
+
+BODIES = {
+    "first": "self.notes[key] = text.strip()",
+    "rewrite": "self.notes.update({key: text.strip()})",
+    "fix": "self.notes[key] = (text or '').strip()",
+    "upper": "self.notes[key] = text.upper()",
+}
+
+BEFORE = f"""
+    @note.before(2)
+    def _note_1(self, key: str, text: str | None) -> None:
+        {BODIES["first"]}
+"""
+
+OWN_SNAPSHOT = """
+    def __init__(self):
+        self.notes = {}
+
+    def snapshot(self):
+        return [repr(self.notes).encode()]
+
+    def restore(self, pieces):
+        self.notes = eval(b"".join(pieces) or "{}")
+"""
+
+
+@pytest.fixture
+def release(tmp_path, monkeypatch) -> Any:
+    releases = Releases(tmp_path, monkeypatch)
+
+    def load(name: str, more: str = "", version: int = 1) -> Any:
+        return releases.load(NOTES.format(body=BODIES[name], more=more, version=version)).Notes
+
+    return load
+
+
+def has_code(node: Node[Any]) -> bool:
+    return run_of(node)._code.in_force.exists()
+
+
+def edited(node: Node[Any]) -> list[str]:
+    return list(run_of(node)._code.in_force.other_commands())
+
+
+def is_plain(node: Node[Any]) -> bool:
+    """Returns whether calls and reads take the path of a program without an edit."""
+    member = node._member()
+    return not (member.applier.on_commands or member.proposals.pending.holds or member.barriers.may_serve)
+
+
+def repairs(made: Site) -> int:
+    return sum(node.status().counters.get("states_repaired", 0) for node in made.members)
+
+
+async def begin(made: Site) -> None:
+    await made.members[0].state.note("first", "text")
+    await until(lambda: all(has_code(node) and is_plain(node) for node in made.members))
+
+
+async def update(made: Site, number: int, kind: Any, **options: Any) -> Node[Any]:
+    await made.members[number].close()
+    made.members[number] = await made.server(number, state=kind(), **options)
+    return made.members[number]
+
+
+async def read(node: Node[Any]) -> dict[str, str]:
+    await node.barrier()
+    return dict(node.state.notes)
+
+
+async def test_call_means_what_the_code_of_most_voters_does(release, tmp_path, capsys) -> None:
+    first, fix = release("first"), release("fix")
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        fixed = await update(made, 0, fix)
+        await fixed.state.note("same", "text")
+        with pytest.raises(UnknownOutcome, match="other code for a command than most voters"):
+            await fixed.state.note("early", None)
+        await until(lambda: repairs(made) and fixed.ready)
+        assert await read(fixed) == {"first": "text", "same": "text"}
+        await until(fixed._member().doubt.has_seen_difference)
+        assert await asyncio.to_thread(cli.run, ["status", made.peers[1]]) == 0
+        status = " ".join(capsys.readouterr().out.split())
+        assert "has other code than most voters for: note" in status
+        assert "EDIT DIFFERS" in status
+        assert "pause its calls, or start the previous release" in status
+
+        await update(made, 1, fix)
+        await until(lambda: [edited(node) for node in made.members] == [[], [], ["note"]])
+        await until(lambda: is_plain(fixed))
+        await fixed.state.note("late", None)
+        await update(made, 2, fix)
+        assert [await read(node) for node in made.members] == [{"first": "text", "same": "text", "late": ""}] * 3
+        await until(lambda: all(map(is_plain, made.members)) and not fixed._member().doubt.has_seen_difference())
+
+
+async def test_rewrite_fails_no_call_and_repairs_nobody(release, tmp_path) -> None:
+    first, rewrite = release("first"), release("rewrite")
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=first())
+        for number in range(3):
+            await update(made, number, rewrite)
+            for at, node in enumerate([*made.members, client]):
+                await node.state.note(f"{number} {at}", "text")
+                with pytest.raises(CommandFailed):
+                    await node.state.note("none", None)
+                assert len(await read(node)) == await node.state.count() == 2 + 4 * number + at
+        assert [edited(node) for node in [*made.members, client]] == [[], [], [], ["note"]]
+        assert not repairs(made)
+
+
+async def test_client_with_other_code_reads_only_what_stays(release, tmp_path) -> None:
+    first = release("first")
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=release("upper")())
+        await client.state.note("second", "text")
+        assert await read(client) == {"first": "text", "second": "text"}
+
+
+async def test_shared_containers_wait_for_no_witness(release, tmp_path, monkeypatch) -> None:
+    first = release("first")
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=release("rewrite")())
+        await client.state.note("second", "text")
+        monkeypatch.setattr("raftfast.runtime.divergence.witnesses.Witnesses._ask_soon", None)  # asking would raise
+        assert client._member().sessions.unconfirmed[0]
+        assert await client.counter("visits").add(1) == 1
+
+
+async def test_worker_with_a_fix_takes_over_the_only_voter(release, tmp_path) -> None:
+    first = release("first")
+    async with site(tmp_path, 1, each=lambda: {"state": first(), "mode": "auto"}) as made:
+        await begin(made)
+        worker = await made.server(0, state=release("fix")(), mode="auto")
+        with pytest.raises(UnknownOutcome):
+            await worker.state.note("early", None)
+        await made.members[0].close()
+        await until(lambda: worker.is_member and worker.ready and not edited(worker))
+        await worker.state.note("late", None)
+        assert await read(worker) == {"first": "text", "late": ""}
+
+
+async def test_method_of_before_is_no_other_code_even_after_a_rollback(release, tmp_path, monkeypatch) -> None:
+    first, second = release("first"), release("upper", BEFORE, 2)
+    async with site(tmp_path, each=lambda: {"state": first()}, settings={"agreement_delay": float("inf")}) as made:
+        await begin(made)
+        for number, kind in (0, second), (1, second), (2, second), (0, first), (0, second):
+            node = await update(made, number, kind)
+            await node.state.note("old", "text")
+            assert not any(map(edited, made.members))
+        await until(lambda: all(map(is_plain, made.members)))
+        assert await asyncio.to_thread(cli.run, ["agree", made.peers[0]]) == 0
+        await until(lambda: all(run_of(node)._code.is_agreed() for node in made.members))
+        await node.state.note("new", "text")
+        assert await read(node) == {"first": "text", "old": "text", "new": "TEXT"}
+        assert all(has_code(node) and not node._member().sessions.unconfirmed[0] for node in made.members)
+
+
+async def test_vouched_replay_puts_the_new_code_in_force(release, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("raftfast.runtime.divergence.changed_code.CodeWatch._store", lambda *args: None)
+    first, upper = release("first"), release("upper")
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        await made.members[0].state.note("second", "text")
+        await asyncio.gather(*(node.abort() for node in made.members))
+        monkeypatch.setenv("RAFTFAST_REPLAY", "note")
+        made.members = await asyncio.gather(*(made.server(number, state=upper()) for number in range(3)))
+        await until(lambda: all(map(is_plain, made.members)))
+        assert not any(map(edited, made.members))
+        assert [(await read(node))["second"] for node in made.members] == ["TEXT"] * 3
+
+
+async def test_state_that_cannot_be_compared_gets_one_log_line(release, tmp_path, caplog) -> None:
+    first = release("first", OWN_SNAPSHOT)
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        node = await update(made, 0, release("rewrite", OWN_SNAPSHOT))
+        for key in "ab":
+            await node.state.note(key, "text")
+            assert key in await read(node)
+    assert caplog.text.count("can't be compared with that of the voters with other code") == 1
+
+
+async def test_member_that_may_be_wrong_gives_no_backup(release, tmp_path, monkeypatch) -> None:
+    first = release("first")
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        (node,) = made.members
+        member = node._member()
+        member.sessions.unconfirmed = 1, 1  # as if a call had come between the barrier and the snapshot
+        monkeypatch.setattr(member.doubt, "has_seen_difference", lambda: True)
+        with pytest.raises(Rejected, match="ask another member"):
+            await node.backup()
+
+
+async def test_log_names_no_code_below_level_6(release, tmp_path) -> None:
+    first = release("first")
+    async with site(tmp_path, each=lambda: {"state": first()}, settings={"max_level": 5}) as made:
+        await made.members[0].state.note("first", "text")
+        node = await update(made, 0, release("rewrite"))
+        await node.state.note("second", "text")
+        await until(lambda: any(each.status().counters.get("states_compared", 0) > 4 for each in made.members))
+        assert not node._member().state_machine.tables.table(CODE)
+        assert is_plain(node)
