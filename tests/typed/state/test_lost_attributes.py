@@ -15,7 +15,7 @@ from raftfast.typed.containers.texts import values_of
 from updated_members import Members
 
 HEAD = """
-import array, bisect, collections, functools, heapq, io, itertools, logging, random, threading, time
+import array, bisect, collections, contextlib, functools, heapq, io, itertools, logging, random, threading, time
 from dataclasses import dataclass, field
 from typing import ClassVar
 import attrs, msgspec, pydantic, raftfast
@@ -116,6 +116,8 @@ LOSSES = [
     row("self.x = io.StringIO()", "self.x.write(key)"),
     row("self.x = time.time()", "self.x = n"),
     "@property\ndef x(self):\n    return self._x\n@x.setter\ndef x(self, value):\n    self._x = value",
+    row("self._x = self.start", "print(n)", "self._x += n"),
+    row("Stats().step(self)", "self._x += n"),
     "__x = 0\ndef step(self):\n    self.__x += 1",
     """
     class Counting:
@@ -153,6 +155,31 @@ SOUND = [
     row("self._x = {}", "self._x.pop(key, None)", "return self._x.setdefault((key, n), key * n)"),
     row("self._x = sum(self.items)", "self.items.append(n)", "self._x += n"),
     row("self._x = sorted(self.items)", "self.items.append(n)", "bisect.insort(self._x, n)"),
+    row("self._x = sum(self.items)", "bisect.insort_right(self.items, n)", "self._x += n"),
+    row("self._x = random.Random(0)", "self._x.seed(n)", "return self._x.random()"),
+    row("self._x = io.StringIO()", "self._x.truncate(0)", "self._x.write(key)"),
+    "_x = 0\n@contextlib.contextmanager\ndef step(self):\n    self._x += 1\n    yield\n    self._x -= 1",
+    """
+    @dataclass
+    class Row(Tally):
+        def __post_init__(self):
+            self._x = len(self.marks)
+        def mark(self):
+            super().mark()
+            self._x += 1
+    """,
+    """
+    @dataclass
+    class Child:
+        def attach(self, parent):
+            self._parent = parent
+    @dataclass
+    class Row:
+        children: list[Child]
+        def __post_init__(self):
+            for each in self.children:
+                each.attach(self)
+    """,
     row("self._x = {0: self.items}", "self._x[0].append(n)"),
     row("self._x = {}", "return self._x.setdefault('sum', sum(self.items))"),
     row("self._x = len(self.items)", "for each in self.items:", "    each.count += n", "self._x += n"),
@@ -182,6 +209,8 @@ SOUND = [
         @x.setter
         def x(self, value):
             self._x = value
+        def step(self, n):
+            self._x += n
     """,
     """
     class Counting:

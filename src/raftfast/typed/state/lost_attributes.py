@@ -14,13 +14,13 @@ from raftfast.typed.values.undeclared import ClassCode, code_of
 
 def check_attributes(records: Iterable[RecordShape], classes: Classes) -> None:
     """Raises TypeError for the first such attribute. `classes` are those whose values a snapshot can describe."""
-    for record in records:
-        kind = record.kind
-        if record.adapter.is_dict:
-            continue
-        code = code_of(kind, frozenset(record.adapter.names))
+    classed = (each for each in records if not each.adapter.is_dict)
+    codes = {each.kind: code_of(each.kind, frozenset(each.adapter.names)) for each in classed}
+    links = {name for code in codes.values() for name in code.links}
+    for kind, code in codes.items():
         for method, write in code.changes():
-            if _is_dropped(kind, code, write, classes):
+            is_link = method.name in links and write.way is Way.ASSIGN and write.name not in write.value.attributes
+            if not is_link and _is_dropped(kind, code, write, classes):
                 # A model of pydantic refuses an assignment to a `ClassVar`.
                 is_model = hasattr(kind, "__private_attributes__")
                 mark = 'put "cache" into its name' if is_model else f"declare `{write.name}: ClassVar`"

@@ -21,6 +21,9 @@ from .own_code import is_library
 _CHANGING_FUNCTIONS = {"next", "heappush", "heappop", "heappushpop", "heapreplace", "insort", "insort_left"}
 """They change their first argument."""
 
+_RESETS = {"clear", "seed", "truncate"}
+"""After these methods, nothing is left of what an object held."""
+
 _DISPLAYS: dict[type, type] = {
     **dict.fromkeys((ast.List, ast.ListComp), list),
     **dict.fromkeys((ast.Dict, ast.DictComp), dict),
@@ -89,8 +92,12 @@ class Method(ast.NodeVisitor):
         self.writes: list[Write] = []
         self.given: set[str] = set()
         """The attributes that it assigns to other objects."""
+        self.links: set[str] = set()
+        """The attributes and functions to which it gives `self`, as in `child.attach(self)`."""
+        self.passed: set[str] = set()
+        """The attributes that it passes to a function whose result it does not use. So that may change them."""
         self.undone: set[str] = set()
-        """The attributes that it writes in a `finally`."""
+        """The attributes that it writes in a `finally`, or as a context manager."""
         self.has_result = False
         self._owner = owner
         signature = definition.args
@@ -103,6 +110,7 @@ class Method(ast.NodeVisitor):
         self.reads = self._origin(*definition.body).attributes
         """The attributes and methods of `self` that it uses, apart from assigning them."""
         self._block(definition.body)
+        self.undone.update(each.name for each in self.writes if "contextmanager" in self.decorators)
 
     def made_by(self, expression: ast.expr | None) -> type | None:
         """Returns the class of the new object that an expression makes, if the source tells it."""
@@ -138,7 +146,7 @@ class Method(ast.NodeVisitor):
     def _place(self, node: ast.AST) -> _Place | None:
         """Returns the attribute that an expression stands for."""
         match node:
-            case ast.Attribute(ast.Name(self._self), name):
+            case ast.Attribute(ast.Name(self._self) | ast.Call(ast.Name("super")), name):
                 return _Place(self._mangled(name))
             case ast.Call(ast.Name("getattr" | "hasattr"), [ast.Name(self._self), ast.Constant(str(name)), *_]):
                 return _Place(name)
@@ -208,6 +216,7 @@ class Method(ast.NodeVisitor):
                 self._fresh.add(name)
             case ast.Attribute(outer) | ast.Subscript(outer):
                 self.given.update([target.attr] if isinstance(target, ast.Attribute) else [])
+                self.links.update([name_of(target)] if getattr(whole, "id", None) == self._self else [])
                 if place := self._place(outer):
                     self._add(place, Way.STORE, node, self._origin(value), whole, getattr(target, "slice", None))
 
@@ -234,6 +243,15 @@ class Method(ast.NodeVisitor):
             if isinstance(target, ast.Subscript) and (place := self._place(target.value)):
                 self._add(place, Way.CALL, node, self._origin(target.slice), called="pop")
 
+    def visit_Expr(self, node: ast.Expr) -> None:
+        self.generic_visit(node)
+        if isinstance(call := node.value, ast.Call):
+            arguments = [*call.args, *(each.value for each in call.keywords)]
+            if any(getattr(each, "id", None) == self._self for each in arguments):
+                self.links.add(name_of(call.func))
+            if not self._place(call.func):
+                self.passed.update(place.name for place in map(self._place, arguments) if place)
+
     def visit_Call(self, node: ast.Call) -> None:
         self.generic_visit(node)
         called = name_of(node.func)
@@ -247,7 +265,7 @@ class Method(ast.NodeVisitor):
                     self._add(place, Way.STORE, node, self._origin(node.args[1]), node.args[1], node.args[0])
                 else:
                     self._add(place, Way.CALL, node, self._origin(*node.args, *node.keywords), called=called)
-                self._fresh.update([place.name] if called == "clear" and not place.is_deep else [])
+                self._fresh.update([place.name] if called in _RESETS and not place.is_deep else [])
 
     # ------------------------------------------------------------------ blocks
 

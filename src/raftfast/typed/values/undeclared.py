@@ -45,12 +45,16 @@ class ClassCode:
         first = [each for each in self._methods if each.name in _CONSTRUCTORS or each.decorators & _VALIDATORS]
         self._constructors = self._with_callees(first)
         self._declared = class_variables(kind)
+        self._stored = fields.union(*(each.reads for each in self._methods if each.name in fields))
+        """The fields, and the attributes in which those that are properties keep their values."""
         self._writes: dict[str, list[tuple[Method, Write]]] = {}
         for method in self._methods:
             for write in method.writes:
                 self._writes.setdefault(write.name, []).append((method, write))
         self.given = frozenset(self._unread).union(*(each.given for each in self._constructors))
         """The attributes that a constructor may give to other objects, such as the link to their parent."""
+        self.links = frozenset[str]().union(*(each.links for each in self._constructors))
+        """The methods and properties through which it gives them that link."""
 
     def _with_callees(self, methods: list[Method]) -> list[Method]:
         return self._closure(methods, lambda known, other: other.name in known.reads)
@@ -123,7 +127,7 @@ class ClassCode:
         for name, writes in self._writes.items():
             part = getattr_static(self._kind, name, None)
             is_descriptor = hasattr(type(part), "__get__") and not ismemberdescriptor(part)
-            if name in self._fields or name.endswith("__") or is_descriptor or self._is_cache(name):
+            if name in self._stored or name.endswith("__") or is_descriptor or self._is_cache(name):
                 continue
             for method, write in writes:
                 # The setter of a field keeps its value in another attribute.
@@ -165,7 +169,7 @@ class ClassCode:
         near = self._with_callees([each for each in self._with_callers([method]) if each not in self._constructors])
         if write.is_deep or any(each.given for each in near):  # such an object may be a part of a field
             return True
-        return any(each.name in fields for other in near for each in other.writes)
+        return any(fields & {*other.passed, *(each.name for each in other.writes)} for other in near)
 
 
 def _is_memo(method: Method, write: Write) -> bool:
@@ -181,7 +185,7 @@ def _is_memo(method: Method, write: Write) -> bool:
 def _advances(made: type, called: str) -> bool:
     """Returns whether a call changes an object of the standard library that has a position."""
     if issubclass(made, random.Random):
-        return called != "getstate"
+        return called not in ("getstate", "seed")
     if issubclass(made, io.StringIO | io.BytesIO):
         return called in ("write", "writelines")
     return called == "next" and issubclass(made, Iterator)
