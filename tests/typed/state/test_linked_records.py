@@ -76,6 +76,23 @@ class Child(Task):
             each.after.append(self)
 
 
+@dataclass(eq=False)
+class Tagged(Person):
+    """Its hash needs an attribute that a command sets."""
+
+    def __hash__(self) -> int:
+        return hash(vars(self)["tag"])
+
+
+@dataclass(eq=False)
+class Folder:
+    parent: Folder | None = None
+    children: list[Folder] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self._depth: int = 0 if self.parent is None else self.parent._depth + 1
+
+
 @dataclass(frozen=True)
 class Version:
     name: str
@@ -196,6 +213,35 @@ def test_code_of_linked_records_changes_no_field() -> None:
     assert [len(each.after) for each in restored(state).tasks] == [len(each.after) for each in state.tasks]
 
 
+def test_code_of_a_child_finds_the_attributes_of_its_parent() -> None:
+    line = (
+        "s.all.append(Folder())\nfor n in range(30): s.all.append(f := Folder(s.all[n // 2])); f.parent.children += [f]"
+    )
+    state = run(state_with(all=list[Folder])(), line)
+    assert [each._depth for each in restored(state).all] == [each._depth for each in state.all]
+
+
+@pytest.mark.parametrize("tag", ["n", "(n, 'x')"])
+def test_friends_that_are_hashed_by_an_attribute_find_each_other(tag: str) -> None:
+    line = f"for n in range(3): s.people[n] = Tagged(name=f'p{{n}}'); s.people[n].tag = {tag}\n"
+    state = run(state_with(people=dict[int, Person])(), line + "befriend(s.people, [(0, 1), (1, 2)])")
+    assert_finds_keys(restored(state).people[1], {"p0", "p2"})
+
+
+@pytest.mark.parametrize(
+    ("hint", "line", "error"),
+    [
+        (set[Tagged], "t = Tagged(); t.tag = 1; s.keys.add(t)", "whose hash needs an attribute"),
+        (dict[Named, int], "b = Named(name='b'); s.keys |= {Named(name='a'): 1, b: 2}; b.name = 'a'", "two keys"),
+    ],
+)
+def test_keys_that_could_not_be_read_are_not_written(hint: Any, line: str, error: str) -> None:
+    state = run(state_with(keys=hint)(), line)
+    with pytest.raises(SnapshotError, match=f"App.keys holds .*{error}"):
+        text_of(state)
+    assert not restored(run(state, "s.keys.clear()")).keys
+
+
 def test_level_5_writes_nothing_that_its_readers_lack() -> None:
     router = Router(state_with(tasks=list[Task])())
     router.cluster_level = lambda: since.KEPT_OBJECTS
@@ -272,6 +318,27 @@ def test_tasks_that_wait_for_two_others_are_written_once(name: str) -> None:
         assert compared(add_tasks(replaying, make, start, stop)) == compared(restoring)
     assert len(text_of(replaying)) < 250_000
     assert [links_of(each)[0] for each in links_of(restoring.tasks[49])[1]] == ["t48", "t47"]
+
+
+@pytest.mark.slow
+def test_frozen_tasks_in_rows_are_written_once() -> None:
+    hint, make = TASKS["frozen"]
+    kind = state_with(tasks=LargeDict[int, hint])  # type: ignore[valid-type]
+    replaying, restoring = kind(), kind()
+    for start, stop in pairwise([0, 12, 19, 27]):
+        restoring = restored(add_tasks(restoring, make, start, stop))
+        assert compared(add_tasks(replaying, make, start, stop)) == compared(restoring)
+    assert len(text_of(restoring)) < 1_000_000  # as trees, they have 30 MB
+    assert [each.name for each in restoring.tasks[26].after] == ["t25", "t24"]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("last", ["s.tasks = tasks", "tasks[44].note = 1; s.tasks.update(tasks)"])
+def test_command_writes_no_text_of_shared_tasks(last: str) -> None:
+    line = "tasks = {}\nfor n in range(45): tasks[n] = Task('t', [tasks[m] for m in (n - 1, n - 2) if m >= 0])\n"
+    state = restored(run(state_with(tasks=LargeDict[int, Task])(), line + last))
+    run(state, "s.tasks[44].after[0].name = 'changed'")
+    assert state.tasks[43].name == "changed"
 
 
 @pytest.mark.medium

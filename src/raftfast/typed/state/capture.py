@@ -81,7 +81,7 @@ class Capture:
 
     def skipped_rows(self, form: Form) -> Callable[[tuple[Any, ...]], bool] | None:
         """Returns the test for the objects of a `LargeDict` that are left out untried, if there is one."""
-        return skipping_of(cast(LargeForm, form).shape, are_rows=True).skips if self._sifts else None
+        return skipping_of(cast(LargeForm, form).shape).skips if self._sifts else None
 
     def _rows(self, name: str, form: LargeForm, value: Any) -> Iterable[Part]:
         if value._pages.is_open():
@@ -102,7 +102,7 @@ class Capture:
     def _rows_as_dict(self, name: str, form: LargeForm, value: Any, objects: dict[Any, Any]) -> Iterable[Part]:
         """Drafts the objects of a `LargeDict` in groups, as those of a dict. The second stage divides their text."""
         writer = PieceWriter(codec, PIECE_BYTES)
-        skipping = skipping_of(form.shape, are_rows=True) if self._sifts else None
+        skipping = skipping_of(form.shape) if self._sifts else None
         parts = list(writer.fitting_parts(form.shape, objects, MAX_STORED_DEPTH, skipping))
         self._objects[name], left_out = objects, {key for _, key, _ in writer.left_out}
         if left_out:

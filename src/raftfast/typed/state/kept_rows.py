@@ -16,12 +16,13 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from raftfast.typed.large_dict.pages import RowPages
-from raftfast.typed.large_dict.references import deep_copy, held_parts
+from raftfast.typed.large_dict.references import deep_copy, held_parts, parts_of
 from raftfast.typed.large_dict.row_types import Kept
 from raftfast.typed.values import walk
 from raftfast.typed.values.derived import Derived, LiveRecords
 from raftfast.typed.values.outlines import outline_at
 from raftfast.typed.values.shapes import Refused
+from raftfast.typed.values.sieve import is_left_out
 from raftfast.typed.values.walk_kinds import Kind
 from raftfast.version import since
 
@@ -30,7 +31,7 @@ from .caches import Caches
 from .copies import copy_of_constant, plain_copy
 from .inspection import Inspection
 from .kept_causes import KeptWatch, special_container
-from .nesting import is_tree
+from .nesting import Recursion, is_tree, recursion_of
 from .plan import ClusterSchema, Plan
 from .sharing import Sharing
 
@@ -62,16 +63,28 @@ class KeptRows:
         self._derived = Derived(plan.classes, plan.constants.by_id, lambda: forms.level >= since.LINKED_RECORDS)
         self._records = LiveRecords(self._derived)
         self._are_plain = walk.Walk().are_plain
-        self.seen = self._records.seen
-        """Is true if a command has used a record with attributes that are no fields. `decide` must then follow."""
+        self._recursion = {name: recursion_of(outline) for name, outline in self._outlines.items()}
+        self.seen = Recursion.HIDDEN in self._recursion.values() or self._records.seen
+        """Is true if `decide` must follow a command: a walk may take exponential time, or a record had attributes."""
         self.on_live: dict[str, Callable[[Any, bool], None]] = {}
         """For each field whose records have code of their own, the function that must see each live value first."""
         for name, form in plan.large.items():
             remember = partial(self._records.remember, self._outlines[name])
+            if self._recursion[name] is not Recursion.NONE:
+                remember = partial(self._unless_swollen, name, remember)
             if any(map(self._caches.has_properties, form.builder.records)):
                 self.on_live[name] = partial(self._drop_caches, remember)
             elif any(each.adapter.derive for each in form.builder.records):
                 self.on_live[name] = remember
+
+    def is_swollen(self, name: str, value: Any) -> bool:
+        """Returns whether the text of a value would be exponential or endless. It stays an object on all members."""
+        is_tested = self._recursion[name] is not Recursion.NONE and self._forms.level >= since.LINKED_RECORDS
+        return is_tested and is_left_out(self._plan.large[name].shape, value)
+
+    def _unless_swollen(self, name: str, remember: Callable[[Any, bool], None], value: Any, is_decoded: bool) -> None:
+        if is_decoded or not self.is_swollen(name, value):
+            remember(value, is_decoded)
 
     def _drop_caches(self, remember: Callable[[Any, bool], None], value: Any, is_decoded: bool) -> None:
         """A member that has restored an object lacks its cached properties. So a command finds them on no member."""
@@ -89,7 +102,7 @@ class KeptRows:
             try:
                 changed = {name: self._with_changed_attributes(name, fields[name]._pages) for name in self._outlines}
             finally:
-                self.seen.clear()  # first, because it refers to the values
+                self._records.seen.clear()  # first, because it refers to the values
             if not (is_review_due or any(changed.values()) or self._has_doubt(fields)):
                 return {}  # the usual command
         kept = {}
@@ -114,7 +127,11 @@ class KeptRows:
         return False
 
     def _with_changed_attributes(self, name: str, pages: _RowPages) -> set[Any]:
-        return {key for key, value in pages.live.items() if self._records.has_changed(self._outlines[name], value)}
+        return {key for key, value in pages.live.items() if self._has_changed(name, self._outlines[name], value)}
+
+    def _has_changed(self, name: str, outline: walk.Outline, value: Any) -> bool:
+        """A swollen value counts as changed, because it has no copy to compare with."""
+        return self.is_swollen(name, value) or self._records.has_changed(outline, value)
 
     def _to_keep(self, name: str, pages: _RowPages, changed: set[Any] | None, fields: dict[str, Any]) -> set[Any]:
         kept, unsure = set(), []
@@ -132,13 +149,17 @@ class KeptRows:
         `has_changed` tells whether a command has set an attribute. It is None if that is still unknown.
         """
         outline, live = self._outlines[name], pages.live
+        if has_changed and self._recursion[name] is Recursion.HIDDEN and self.is_swollen(name, live[key]):
+            if not self._plan.constants.by_id.keys().isdisjoint(parts_of([live[key]], pages.row_format.opened)[0]):
+                live[key] = self._without_constants(pages, live[key])
+            return _OBJECT
         if self._forms.level < since.MUTABLE_ATTRS:
             outline = outline_at(outline.shape, self._forms.level)
         found = walk.Walk()
         found.visit_item(outline, (name,), live, key)
         if has_changed is None and found.attributes:
             del found
-            return self._verdict(name, pages, key, self._records.has_changed(outline, live[key]))
+            return self._verdict(name, pages, key, self._has_changed(name, outline, live[key]))
         if not (found.first or found.odd or found.keyed or has_changed):
             return _TEXT
         if not self._plan.constants.by_id.keys().isdisjoint(found.first):  # a later command must not change a constant
@@ -191,6 +212,8 @@ class KeptRows:
 
     def _can_be_text(self, name: str, pages: _RowPages, values: dict[Any, Any], key: Any) -> bool:
         """Takes the value of a kept row. Only that row and `values` may refer to it, unless it is in use."""
+        if self.is_swollen(name, values[key]):
+            return False
         found = walk.Walk()
         found.visit(self._outlines[name], (name,), values[key])
         if found.odd or found.keyed or found.shared:

@@ -102,6 +102,7 @@ class Details:
 
     def _add_keys(self, path: Path, outline: walk.Outline, container: Any) -> None:
         hint = part_of(outline, container, None, is_key=outline.kind == Kind.DICT)
+        _check_keys(outline, hint, container)
         keys = self._describer.ordered(container, hint) if outline.kind == Kind.SET else container
         self._details.append(("keys", path, [self._describer.whole(key, hint) for key in keys]))
 
@@ -199,6 +200,19 @@ class Details:
             if description is not NO_DATA:
                 yield "attribute", path, name, description
         yield from (("no attribute", *key) for key in lacking)
+
+
+def _check_keys(outline: walk.Outline, hint: Any, container: Any) -> None:
+    """Raises Undescribable unless the text of a set or dict can be read. That hashes keys before they get details."""
+    if all(type(key).__hash__ is object.__hash__ for key in container):  # type: ignore[comparison-overlap]
+        return
+    copy = codec_of(hint.shape).copy
+    try:
+        count = len({copy(key, _DEPTH) for key in container})
+    except (AttributeError, LookupError, TypeError):
+        raise Undescribable("holds a key whose hash needs an attribute that is no field: make that a field") from None
+    if outline.kind == Kind.DICT and count < len(container):
+        raise Undescribable("holds two keys whose fields make them equal: take a key out of its dict to change it")
 
 
 def _is_converted(outline: walk.Outline, value: Any) -> bool:

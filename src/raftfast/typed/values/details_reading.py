@@ -56,6 +56,8 @@ class DetailReader:
         self._outdated: dict[int, tuple[int, Any]] = {}
         """The records with code of their own in which a part was replaced, each with the depth of that part."""
         self._attributes: list[tuple[Any, str, Any]] = []
+        self._hashed_attributes: list[tuple[Any, str, Any]] = []
+        """Those in the present description that a hash may read. They are set before the linker hashes."""
         self.items: dict[str, list[list[Any]]] = {}
         """The position, the key if any, and the value of each item that the caller must still add to its field."""
 
@@ -67,8 +69,7 @@ class DetailReader:
             for _, record in sorted(self._outdated.values(), key=lambda each: each[0]):
                 self._code.run(record)
             self._code.undo()
-            for value, name, attribute in self._attributes:
-                self._set_attribute(_final(value), name, _final(attribute))
+            self._set_attributes(self._attributes)
         except Unreadable:
             raise
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:
@@ -223,6 +224,10 @@ class DetailReader:
 
     # ------------------------------------------------------------------ attributes
 
+    def _set_attributes(self, attributes: list[tuple[Any, str, Any]]) -> None:
+        for value, name, attribute in attributes:
+            self._set_attribute(_final(value), name, _final(attribute))
+
     def _set_attribute(self, value: Any, name: str, attribute: Any) -> None:
         """Sets it past any code of the class, or deletes it."""
         kind = type(value)
@@ -267,13 +272,13 @@ class DetailReader:
                 raise Malformed("refers to a value that it lacks")
             self._linker.finish(self._derive_linked)
             self._underived.clear()
+            self._hashed_attributes.clear()
         return _final(value)
 
     def _derive_linked(self, values: list[Any]) -> None:
-        for record in values:
-            if id(record) in self._underived:
-                self._code.run(record)
+        self._code.run_linked([each for each in values if id(each) in self._underived])
         self._code.undo(values)  # the linker may fill them again
+        self._set_attributes(self._hashed_attributes)
 
     def _built(self, description: Any, outline: walk.Outline | None = None) -> Any:
         """Returns a value or a `Pending`. Neither is complete while the linker waits."""
@@ -284,6 +289,7 @@ class DetailReader:
         if SECRET in description:
             return self._built(description[SECRET], outline)
         if "rest" in description:
+            self._linker.waits = True  # the rest may have the attributes of a key
             value = self._built(description["first"], outline)
             for each in description["rest"]:
                 if "again" in each:
@@ -317,6 +323,9 @@ class DetailReader:
     def _note_attributes(self, value: Any, description: dict[str, Any]) -> None:
         for name, each in description.get("attributes", {}).items():
             self._attributes.append((value, name, self._built(each)))
+            if type(value).__hash__ not in (None, object.__hash__):  # type: ignore[comparison-overlap]
+                self._hashed_attributes.append(self._attributes[-1])
+                self._linker.waits = True
 
     def _again(self, number: int, outline: walk.Outline | None) -> Any:
         if number not in self._numbered:

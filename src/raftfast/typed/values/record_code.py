@@ -25,7 +25,22 @@ class RecordCode:
         self._undo: dict[int, tuple[Callable[[], object], list[Any], bool]] = {}
         """By `id`, the result of `_undoing` for each value that the code may have changed."""
 
-    def run(self, record: Any) -> None:
+    def run_linked(self, records: list[Any]) -> None:
+        """Runs the code of records that refer to each other. That of a child may need its parent's, or the reverse."""
+        while records:
+            failed = []
+            for record in records:
+                try:
+                    self.run(record, warns=False)
+                except Exception:  # it runs again
+                    failed.append(record)
+            if len(failed) == len(records):
+                break
+            records = failed[::-1]
+        for record in records:
+            self.run(record)
+
+    def run(self, record: Any, *, warns: bool = True) -> None:
         """Runs the code that gives a record its attributes, and undoes what that does to the fields.
 
         All records may lead to each other. So the parts of those that an earlier call has met wait for `undo`.
@@ -42,9 +57,12 @@ class RecordCode:
                 steps[id(value)], parts, is_record = self._undo[id(value)]
                 if is_new or value is record or not is_record:
                     left += parts
-        run_or_warn(shape.name, shape.adapter.derive, record, shape.adapter.values(record))
-        for step in steps.values():
-            step()
+        derive = partial(shape.adapter.derive, record, shape.adapter.values(record))
+        try:
+            run_or_warn(shape.name, derive) if warns else derive()
+        finally:
+            for step in steps.values():
+                step()
 
     def undo(self, values: Iterable[Any] | None = None) -> None:
         """Gives these values their parts again, by default all. They may be changed from then on."""

@@ -41,22 +41,17 @@ def is_left_out(shape: Shape, value: Any) -> bool:
     return hints.nests and hints.test(hints.nests_immutably)(value)
 
 
-def skipping_of(shape: CollectionShape | DictShape, *, are_rows: bool = False) -> Skipping:
-    """Returns that test for the items of a list or dict, which must not change meanwhile. It takes other records too.
-
-    `are_rows` tells that they are the objects of a `LargeDict`. Another member may have a text in place of such an
-    object, unless that has a mutable part twice.
-    """
+def skipping_of(shape: CollectionShape | DictShape) -> Skipping:
+    """Returns that test for the items of a list or dict, which must not change meanwhile. It takes subclasses too."""
     hints = _hints_of(shape)
-    is_by_value = hints.nests_immutably and not are_rows
-    is_endless, nests = hints.test(is_by_value), hints.nests
+    is_endless, nests = hints.test(hints.nests_immutably), hints.nests
     found = possible(outline_of(shape.item))
     kinds = {type(None), *(each.cls for each in found)} if all(each.kind == Kind.RECORD for each in found) else None
 
     def skips(item: tuple[Any, ...]) -> bool:
         return (kinds is not None and type(item[-1]) not in kinds) or (nests and any(map(is_endless, item)))
 
-    return Skipping(skips, nests, is_by_value)
+    return Skipping(skips, nests, hints.nests_immutably)
 
 
 def _hints_of(shape: Shape) -> _Hints:
