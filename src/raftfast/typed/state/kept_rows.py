@@ -64,8 +64,8 @@ class KeptRows:
         self._records = LiveRecords(self._derived)
         self._are_plain = walk.Walk().are_plain
         self._recursion = {name: recursion_of(outline) for name, outline in self._outlines.items()}
-        self.seen = Recursion.HIDDEN in self._recursion.values() or self._records.seen
-        """Is true if `decide` must follow a command: a walk may take exponential time, or a record had attributes."""
+        self.seen = self._records.seen
+        """Is true if a command has used a record with attributes that are no fields. `decide` must then follow."""
         self.on_live: dict[str, Callable[[Any, bool], None]] = {}
         """For each field whose records have code of their own, the function that must see each live value first."""
         for name, form in plan.large.items():
@@ -102,7 +102,7 @@ class KeptRows:
             try:
                 changed = {name: self._with_changed_attributes(name, fields[name]._pages) for name in self._outlines}
             finally:
-                self._records.seen.clear()  # first, because it refers to the values
+                self.seen.clear()  # first, because it refers to the values
             if not (is_review_due or any(changed.values()) or self._has_doubt(fields)):
                 return {}  # the usual command
         kept = {}
@@ -149,7 +149,7 @@ class KeptRows:
         `has_changed` tells whether a command has set an attribute. It is None if that is still unknown.
         """
         outline, live = self._outlines[name], pages.live
-        if has_changed and self._recursion[name] is Recursion.HIDDEN and self.is_swollen(name, live[key]):
+        if self._recursion[name] is Recursion.HIDDEN and self.is_swollen(name, live[key]):  # no walk would end
             if not self._plan.constants.by_id.keys().isdisjoint(parts_of([live[key]], pages.row_format.opened)[0]):
                 live[key] = self._without_constants(pages, live[key])
             return _OBJECT

@@ -73,7 +73,8 @@ cdef class Walk:
     cdef dict ranges
     cdef list copies
     cdef set in_keys
-    cdef bint is_unchecked, is_busy
+    cdef bint is_unchecked, is_busy, is_deep
+    cdef long long opened
     cdef int in_key, in_deriving, depth
     cdef unsigned int seen
     cdef tuple start
@@ -108,6 +109,7 @@ cdef class Walk:
 
     cdef inline int forget(self) except -1:
         self.is_busy = False
+        self.opened = 0
         return self.reset() if self.first or self.in_keys or self.has_findings() else 0
 
     def visit(self, Outline outline not None, tuple path not None, value):
@@ -137,9 +139,12 @@ cdef class Walk:
 
     def are_plain(self, Outline outline not None, dict items not None, bint ignores_attributes=False):
         self.begin(NO_STEPS)
+        self.opened, self.is_deep = 1, False
         try:
             for value in items.values():
                 self.look_at(outline, value, NULL, 0)
+            if self.has_stopped:
+                return False
             return not (self.first or self.odd or self.keyed or (self.attributes and not ignores_attributes))
         finally:
             self.forget()
@@ -253,6 +258,12 @@ cdef class Walk:
         if self.stops_early and (self.has_stopped or depth > SAFE_DEPTH or self.shared):
             self.has_stopped = True
             return True
+        if self.opened:
+            self.opened += 1
+            self.is_deep |= depth >= SWOLLEN_HEIGHT
+            if self.is_deep and self.opened > SWOLLEN_PARTS:
+                self.has_stopped = True
+                return True
         if depth > MAX_DEPTH:
             return self.note_odd(outline, value)
         self.seen += 1

@@ -79,6 +79,9 @@ class Walk:
         self._path: list[Any] = []
         self._in_key = 0
         self._in_deriving = 0
+        self._opened = 0
+        """In `are_plain`, one more than the parts that it has opened."""
+        self._is_deep = False
         self._copies: list[Any] = []
         """Keeps temporary values alive, so that Python can't reuse their `id`s."""
         self._reset()
@@ -123,11 +126,15 @@ class Walk:
         self._look_at_all([(key, outline, items[key]) for key in items], _ALONE + 1)
 
     def are_plain(self, outline: Outline, items: dict[Any, Any], ignores_attributes: bool = False) -> bool:
-        """Returns whether a walk of the values of a dict finds nothing. Remembers nothing."""
-        self._path = []
+        """Returns whether a walk of the values of a dict finds nothing. Remembers nothing.
+
+        It gives up, and returns False, once they are deep and large enough to be swollen.
+        """
+        self._path, self._opened, self._is_deep = [], 1, False
         try:
             self._look_at_all([(0, outline, value) for value in items.values()])
-            return not (self.first or self.odd or self.keyed or (self.attributes and not ignores_attributes))
+            has_attributes = self.attributes and not ignores_attributes
+            return not (self.has_stopped or self.first or self.odd or self.keyed or has_attributes)
         finally:
             self._forget()
 
@@ -148,7 +155,7 @@ class Walk:
 
     def _forget(self) -> None:
         self._copies.clear()
-        self._in_key = self._in_deriving = 0
+        self._in_key = self._in_deriving = self._opened = 0
         self._reset()
 
     def _look_at_all(self, parts: Iterable[tuple[Any, Outline, Any]], alone: int = 0) -> bool:
@@ -209,6 +216,12 @@ class Walk:
         if self._stops_early and (self.has_stopped or len(self._path) > SAFE_DEPTH or self.shared):
             self.has_stopped = True
             return True
+        if self._opened:
+            self._opened += 1
+            self._is_deep |= len(self._path) >= SWOLLEN_HEIGHT
+            if self._is_deep and self._opened > SWOLLEN_PARTS:
+                self.has_stopped = True
+                return True
         if len(self._path) > MAX_DEPTH:
             return self._note_odd(outline, value)
         if type(value) is not outline.cls and type(value) not in outline.accepted:
