@@ -101,6 +101,31 @@ class Tree:
             leaf.parent = self
 
 
+class Vector:
+    """It compares as an array of numpy does."""
+
+    def __eq__(self, other: Any) -> Any:
+        return self
+
+    def __bool__(self) -> bool:
+        raise ValueError("ambiguous")
+
+
+@dataclass
+class Tools:
+    name: str = "a"
+
+    def __post_init__(self) -> None:
+        self.vectors = [Vector()]
+        self.handlers = {"lock": (threading.Lock(), lambda: None)}
+        self.padded: dict[int, str] = {}
+
+    def pad(self, width: int) -> str:
+        if width not in self.padded:
+            self.padded[width] = self.name.center(width)
+        return self.padded[width]
+
+
 def changed(record: Any, **attributes: Any) -> Any:
     for name, value in attributes.items():
         setattr(record, name, value)
@@ -126,6 +151,13 @@ def assert_refused(hint: Any, value: Any, lost: str) -> None:
         with pytest.raises(Doubtful):
             form.call_codec.encode(value, 100)
         assert form.encode(value)  # a snapshot must not fail for it
+
+
+def test_containers_that_the_class_fills_again_are_accepted() -> None:
+    tools = Tools()
+    tools.pad(3)
+    write(Tools, tools)
+    assert_refused(Tools, changed(tools, handlers={"lock": (threading.Lock(), 1)}), "its attribute handlers")
 
 
 @pytest.mark.parametrize("kind", [Plain, Cart, OfAttrs, OfMsgspec, OpenPair, WithSlot])

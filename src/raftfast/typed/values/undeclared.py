@@ -73,7 +73,8 @@ class ClassCode:
 
     def is_computed(self, name: str) -> bool:
         """Returns whether a record that lacks an attribute may get it again from its fields, or needs none."""
-        return self._is_cache(name) or name in self._unread or bool(self._sources(name))
+        is_memo = any(_is_memo(*each) for each in self._writes.get(name, ()))
+        return is_memo or self._is_cache(name) or name in self._unread or bool(self._sources(name))
 
     def has_first_value(self, name: str) -> bool:
         """Returns whether the source shows where a constructor sets an attribute."""
