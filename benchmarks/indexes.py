@@ -104,8 +104,9 @@ def best(jobs: list[Callable[[], object]], clock: Callable[[], float] = time.pro
             began = clock()
             result = job()
             times[at] = min(times[at], clock() - began)
-            if isinstance(result, raftfast.State):  # a thread frees its rows, which must not count for the next job
-                del result
+            is_state = isinstance(result, raftfast.State)
+            del result
+            if is_state:  # a thread frees its rows, which must not count for the next job
                 time.sleep(0.5)
     return times
 
