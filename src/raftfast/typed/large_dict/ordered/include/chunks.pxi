@@ -75,7 +75,7 @@ cdef class Chunk:
         """Removes bytes, even if it raises."""
         memmove(self.data + offset, self.data + offset + size, self.size - offset - size)
         self.size -= size
-        return self.set_room(self.size + ROOM_STEP) if self.room > self.size + 4 * ROOM_STEP else 0
+        return self.set_room(self.size) if self.room > self.size + 2 * ROOM_STEP else 0
 
     cdef inline Py_ssize_t start_of(self, Py_ssize_t offset) noexcept:
         """Returns the offset of the entry that has a byte."""
@@ -128,6 +128,9 @@ def _pieces_of(list chunks, Py_ssize_t skipped, Py_ssize_t taken):
 @cython.no_gc
 cdef class SortedEntries:
     cdef list chunks, bounds
+    cdef list spares
+    """Empty chunks for splits. glibc keeps a resized block in its arena, so the thread of the commands reuses the
+    memory that the restoring thread got. A new block could not, and the index would come to take its size twice."""
     cdef uint32_t* counts
     """The number of entries in each chunk."""
     cdef uint32_t* sums
@@ -135,8 +138,8 @@ cdef class SortedEntries:
     cdef Py_ssize_t room
 
     def __cinit__(self):
-        self.chunks, self.bounds = [], []
-        self.add_chunk(0, b"", 0)
+        self.chunks, self.bounds, self.spares = [], [], []
+        self.add_chunk(0, chunk_of(b"", 0), b"")
 
     def __dealloc__(self):
         PyMem_RawFree(self.counts)
@@ -151,21 +154,20 @@ cdef class SortedEntries:
             self.chunks[at] = chunk_of(self.chunk(at).data, self.chunk(at).size)
         return self.chunk(at)
 
-    cdef int add_chunk(self, Py_ssize_t at, const char* data, Py_ssize_t size) except -1:
-        """The first entry becomes the bound. The data must end with a zero byte, or be the empty C string."""
+    cdef int add_chunk(self, Py_ssize_t at, Chunk chunk, bytes bound) except -1:
         cdef Py_ssize_t length = len(self.chunks)
         if length == self.room:
             self.counts = <uint32_t*>resized(self.counts, (2 * length + 1) * sizeof(uint32_t))
             self.sums = <uint32_t*>resized(self.sums, (2 * length // GROUP_CHUNKS + 1) * sizeof(uint32_t))
             self.room = 2 * length + 1
-        self.bounds.insert(at, <bytes>data)
+        self.bounds.insert(at, bound)
         try:
-            self.chunks.insert(at, chunk_of(data, size))
+            self.chunks.insert(at, chunk)
         except MemoryError:
             del self.bounds[at]
             raise
         memmove(self.counts + at + 1, self.counts + at, (length - at) * sizeof(uint32_t))
-        self.counts[at] = count_entries(data, size)
+        self.counts[at] = count_entries(chunk.data, chunk.size)
         self.sum_from(at)
         return 0
 
@@ -191,10 +193,12 @@ cdef class SortedEntries:
         return low - 1
 
     cdef int split(self, Py_ssize_t at) except -1:
-        cdef Chunk chunk = self.own_chunk(at)
+        cdef Chunk new, chunk = self.own_chunk(at)
         cdef Py_ssize_t middle = chunk.start_of(chunk.size // 2) or chunk.next_after(0)
         if middle < chunk.size:
-            self.add_chunk(at + 1, chunk.data + middle, chunk.size - middle)
+            new = self.spares.pop() if self.spares else Chunk.__new__(Chunk)
+            new.insert(0, chunk.data + middle, chunk.size - middle)
+            self.add_chunk(at + 1, new, <bytes>new.data)
             self.count(at, -<int64_t>self.counts[at + 1])
             chunk.cut(middle, chunk.size - middle)
         return 0
@@ -207,8 +211,16 @@ cdef class SortedEntries:
         self.own_chunk(at - 1).insert(before, self.chunk(at).data, size)
         self.counts[at - 1] += self.counts[at]
         memmove(self.counts + at, self.counts + at + 1, (len(self.chunks) - at - 1) * sizeof(uint32_t))
+        cdef Chunk old = self.chunk(at)
         del self.bounds[at], self.chunks[at]
         self.sum_from(at - 1)
+        return self.keep_spare(old) if Py_REFCNT(<PyObject*>old) == 1 else 0
+
+    cdef int keep_spare(self, Chunk chunk) except -1:
+        """Takes a chunk that no reader has."""
+        chunk.size = chunk.room = 0
+        chunk.data = <char*>resized(chunk.data, 1)
+        self.spares.append(chunk)
         return 0
 
     cdef Py_ssize_t locate(self, Py_ssize_t* position) noexcept:
@@ -225,9 +237,10 @@ cdef class SortedEntries:
     def append(self, bytes piece not None):
         if not piece.endswith(b"\0"):
             raise ValueError("a piece must end with a zero byte")
-        self.add_chunk(len(self.chunks), piece, len(piece))
+        self.add_chunk(len(self.chunks), chunk_of(piece, len(piece)), <bytes><char*>piece)
         if not self.counts[0]:
             self.merge(1)
+        self.keep_spare(Chunk.__new__(Chunk))
 
     def add(self, bytes entry not None):
         cdef Py_ssize_t at = self.find(entry)
