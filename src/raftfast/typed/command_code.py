@@ -220,9 +220,6 @@ class CommandCode(Code):
     def is_agreed(self) -> bool:
         return self._router.runs_agreed_program
 
-    def compares_snapshot(self) -> bool:
-        return not self._router.has_user_snapshot() and self._router.compares_fields_set()
-
     def fuller_members(self, node_id: str) -> list[str]:
         lacked = self._router.lacked_fields()
         return sorted(each for each, names in lacked.items() if not names) if lacked.get(node_id) else []

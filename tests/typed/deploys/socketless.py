@@ -180,7 +180,9 @@ class ListNode(Shared[Any]):
             state = b"".join(compared[1])
             first, right = firsts.setdefault(compared[0], (node, state))
             if state != right:
+                right, state = (b"".join(it._router.compared_part(it._router.snapshot())) for it in (first, node))
                 is_true = node._has_lost_fields_set and _FIELDS_SET.sub(b"", state) == _FIELDS_SET.sub(b"", right)
+                is_true = is_true and state != right
                 assert is_true, f"a false verdict: {right[-900:]} {state[-900:]}"
                 assert all(FIELDS_SET not in each for each in node._router.lacked_fields().values()), "a futile repair"
                 node.install(first.snapshot())

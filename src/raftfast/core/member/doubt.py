@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from raftfast.core.consensus import ProgressState
 from raftfast.core.consensus.leading import Leadership
@@ -78,8 +78,6 @@ class Doubt:
         """Returns the members that store fields which this one's program lacks, as after a rollback."""
         self._needed_since = 0.0
         """Since when a member has needed a snapshot that one of those should send."""
-        self.on_repaired: Callable[[Any], None] = lambda app: None
-        """Called with the snapshot that has replaced an outvoted state, before a later entry is applied."""
         self.on_code_accepted: Callable[[], None] = lambda: None
         """Called when a doubt about changed commands has ended, before they apply an entry."""
         self._has_changed_calls: Callable[[int], bool] | None = None
@@ -121,7 +119,7 @@ class Doubt:
         self._context.count("states_repaired")
         self.end()
 
-    def on_installed(self, app: Any) -> None:
+    def on_installed(self) -> None:
         """Ends the doubt, if there is one, because a snapshot has replaced the state."""
         self.differs_since = math.inf
         self.confirmed_at = 0
@@ -129,7 +127,7 @@ class Doubt:
             self.end()
             if self._has_changed_calls is None:
                 self._context.count("states_repaired")
-                self.on_repaired(app)
+                self._context.log("this member is repaired: it has installed the state of its leader")
 
     def end(self) -> None:
         """Goes on with the present state."""

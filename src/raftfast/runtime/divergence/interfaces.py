@@ -98,10 +98,6 @@ class Code:
         """Returns whether this process runs the program on which its cluster has agreed."""
         return True
 
-    def compares_snapshot(self) -> bool:
-        """Returns whether `compared_state` gives the `LeveledMachine.compared_part` of `snapshot`."""
-        return False
-
     def fuller_members(self, node_id: str) -> list[str]:
         """Returns the members that store all fields of the agreed program, if this one does not."""
         return []

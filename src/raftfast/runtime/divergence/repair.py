@@ -11,17 +11,15 @@ from contextlib import closing
 from functools import partial
 
 from raftfast.core.member import Capture
-from raftfast.core.metadata.snapshot_format import split_sessions
 from raftfast.core.severity import ERROR
 from raftfast.errors import InvariantViolation, RaftError, StorageError, describe
-from raftfast.records import AppFile
 from raftfast.runtime.command_context import new_command_context
 from raftfast.runtime.driver import Driver
 from raftfast.runtime.snapshots.backoff import result_or_error
 from raftfast.runtime.storage import BackupHead
-from raftfast.statemachine import LeveledMachine, Replacement
+from raftfast.statemachine import Replacement
 
-from .digests import Digest, Digests, hash_of
+from .digests import Digest
 from .interfaces import Code, Files, Spare
 from .reloading import reload_state
 
@@ -34,10 +32,9 @@ _MAX_REPAIRS = 2
 class Repair:
     """Carries out the leader's orders for this member."""
 
-    def __init__(self, driver: Driver, digests: Digests, code: Code, files: Files) -> None:
+    def __init__(self, driver: Driver, code: Code, files: Files) -> None:
         self._driver = driver
         self._member = driver.member
-        self._digests = digests
         self._code = code
         self._files = files
         self._name = ""
@@ -49,7 +46,6 @@ class Repair:
         self._verdict: Digest | None = None
         self._unmatched_verdict: Digest | None = None
         """The last verdict that a reload has failed to meet."""
-        driver.member.doubt.on_repaired = self._on_repaired
 
     def may_reload(self, verdict: Digest) -> bool:
         """Returns whether this is the only voter, and its own folder may still have the state of this verdict."""
@@ -168,23 +164,3 @@ class Repair:
 
         self._is_working = True
         driver.jobs.run_state(partial(result_or_error, driver.storage, read), done)
-
-    def _on_repaired(self, app: AppFile | None) -> None:
-        """Finds out whether this process writes the installed state with other bytes. No repair could help then."""
-        self._member.log("this member is repaired: it has installed the state of its leader")
-        machine = self._member.state_machine
-        if app is None or not (isinstance(machine, LeveledMachine) and self._code.compares_snapshot()):
-            return
-        storage = self._driver.storage
-        installed: list[str | Exception] = []
-
-        def read() -> str:
-            return hash_of(machine.compared_part(split_sessions(storage.read_app(app))[1]))
-
-        def compare(own: Digest) -> None:
-            if isinstance(installed[0], str) and installed[0] != own.state:
-                self._digests.unmatched_program = own.program
-                self._member.report("this member writes equal states otherwise than its leader, so it is not compared")
-
-        self._driver.jobs.run("state", partial(result_or_error, storage, read), installed.append)
-        self._digests.take(compare)  # the same worker does this afterwards

@@ -14,6 +14,7 @@ from raftfast.typed.large_dict.form import LargeForm, rows_in
 from raftfast.typed.values import codec, walk
 from raftfast.typed.values.chains import ChainDescriber
 from raftfast.typed.values.classes import Classes
+from raftfast.typed.values.compared_texts import compared_parts
 from raftfast.typed.values.describing import MAX_NESTING, NO_DATA, Describer
 from raftfast.typed.values.details import Details
 from raftfast.typed.values.details_reading import DetailReader
@@ -97,7 +98,7 @@ class Capture:
             for position, key, item in (value._pages.kept_items() if texts else ())
             if key in texts
         ]
-        return [form.draft(value, iter(texts.values()), {key for _, key, _ in wrong})]
+        return [self._draft(form, value, iter(texts.values()), {key for _, key, _ in wrong})]
 
     def _rows_as_dict(self, name: str, form: LargeForm, value: Any, objects: dict[Any, Any]) -> Iterable[Part]:
         """Drafts the objects of a `LargeDict` in groups, as those of a dict. The second stage divides their text."""
@@ -111,7 +112,14 @@ class Capture:
             self._wrong_items[name] = [(positions[at], key, item) for at, key, item in writer.left_out]
             for key in left_out:
                 del objects[key]
-        return [form.draft(value, rows_in(PieceWriter(codec, PIECE_BYTES).joined(parts)), left_out)]
+        return [self._draft(form, value, rows_in(PieceWriter(codec, PIECE_BYTES).joined(parts)), left_out)]
+
+    def _draft(self, form: LargeForm, value: Any, texts: Iterator[bytes], left_out: set[Any]) -> Part:
+        return form.draft(value, texts, left_out)
+
+    def ending(self, constants: dict[int, Any], comma: bytes) -> Part:
+        """Returns what follows the fields. Unless it is empty, it begins with `comma`. Raises Undescribable."""
+        return texts_of(self.details(constants), comma)
 
     def details(self, constants: dict[int, Any], *, only_wrong: bool = False) -> Details:
         """Returns what the texts don't say. Raises Undescribable.
@@ -140,6 +148,31 @@ class Capture:
                 details.add_items(name, outline_of(self._forms[name].shape), items)
         details.describe_attributes()
         return details
+
+
+class DigestCapture(Capture):
+    """Gives the parts that a digest covers. Nobody can read them again."""
+
+    def __init__(
+        self, forms: dict[str, Form], values: dict[str, Any], classes: Classes, level: int, *, is_loose: bool
+    ) -> None:
+        super().__init__(forms, values, classes, level)
+        self._is_loose = is_loose
+
+    def parts(self, name: str) -> Iterable[Part] | None:
+        form, parts = self._forms[name], super().parts(name)
+        if parts is None or isinstance(form, LargeForm):
+            return parts
+        return compared_parts(form.shape, parts, is_loose=self._is_loose)
+
+    def _draft(self, form: LargeForm, value: Any, texts: Iterator[bytes], left_out: set[Any]) -> Part:
+        return form.summed(value, texts, left_out, is_loose=self._is_loose)
+
+    def ending(self, constants: dict[int, Any], comma: bytes) -> Part:
+        return self._checksum(self.details(constants))
+
+    def _checksum(self, details: Details) -> Iterator[bytes]:
+        yield b"=%d" % (details.loose_checksum() if self._is_loose else details.finish()[0] or 0)
 
 
 def can_keep(field: Any, refused: Refused, classes: Classes, level: int) -> bool:

@@ -7,11 +7,13 @@ checksum has only the items of containers, the fields that the hints lead to, an
 
 from __future__ import annotations
 
+import json
 from enum import Enum
 from typing import Any
 from zlib import crc32
 
 from .classes import Classes
+from .compared_texts import without_offsets
 from .describing import MAX_NESTING, NO_DATA, Describer, base_of
 from .library_types import SECRET
 from .records import FIELDS_SET
@@ -39,8 +41,14 @@ class DescribedChecksums:
     The result depends neither on sharing nor on the order of a set, also in cycles and in chains of any length.
     """
 
-    def __init__(self, classes: Classes, describers: list[Describer], in_text: dict[Any, Any]) -> None:
-        """`in_text` has by its path the description of each value of the text to which the others refer."""
+    def __init__(
+        self, classes: Classes, describers: list[Describer], in_text: dict[Any, Any], *, is_loose: bool = False
+    ) -> None:
+        """`in_text` has by its path the description of each value of the text to which the others refer.
+
+        `is_loose` leaves out the order of keys, and the offsets of named time zones.
+        """
+        self._is_loose = is_loose
         self._in_text = in_text
         self._numbered = {number: each for describer in describers for number, each in describer.numbered.items()}
         self._names = {
@@ -48,8 +56,8 @@ class DescribedChecksums:
         }
         self._sums: dict[int, int | None] = {}
         """By the `id` of its description, the checksum of each value. It is None while a cycle may lead back there."""
-        self._endless: dict[int, tuple[bool, list[Any]]] = {}
-        """For each value that leads to a cycle, whether it is a set, and its parts."""
+        self._endless: dict[int, tuple[int, list[Any]]] = {}
+        """For each value that leads to a cycle, the arguments of `_sum`."""
 
     def of(self, descriptions: list[Any]) -> tuple[list[Any], int]:
         """Returns a scalar or a checksum for each description, and one checksum of all the cycles."""
@@ -67,7 +75,7 @@ class DescribedChecksums:
         sums = self._sums
         path = [self._opened(root)]
         while path:
-            key, is_set, parts, rest = path[-1]
+            key, width, parts, rest = path[-1]
             for part in rest:
                 if type(part) is dict and id(part) not in sums:
                     path.append(self._opened(part))
@@ -75,11 +83,11 @@ class DescribedChecksums:
             else:
                 path.pop()
                 if any(type(each) is dict and sums[id(each)] is None for each in parts):
-                    self._endless[key] = is_set, parts
+                    self._endless[key] = width, parts
                 else:
-                    sums[key] = self._sum(is_set, parts)
+                    sums[key] = self._sum(width, parts)
 
-    def _opened(self, description: dict[str, Any]) -> tuple[int, bool, list[Any], Any]:
+    def _opened(self, description: dict[str, Any]) -> tuple[int, int, list[Any], Any]:
         self._sums[id(description)] = None
         if "record" in description:
             parts = list(map(description["fields"].get, self._names[description["record"]]))
@@ -87,9 +95,12 @@ class DescribedChecksums:
             parts = description[name]
         else:
             parts = [ascii([description.get(key) for key in _CONTENTS])]
+            if self._is_loose and "text" in description:
+                parts = [without_offsets(json.dumps(description["text"]).encode())]
         if dict in map(type, parts):
             parts = list(map(self._target, parts))
-        return id(description), "set" in description or "frozenset" in description, parts, iter(parts)
+        is_set = "set" in description or "frozenset" in description
+        return id(description), 2 if self._is_loose and "dict" in description else int(is_set), parts, iter(parts)
 
     def _target(self, description: Any) -> Any:
         """Returns the description that has the content of a value."""
@@ -104,9 +115,11 @@ class DescribedChecksums:
                 break
         return None if description is NO_DATA else description
 
-    def _sum(self, is_set: bool, parts: list[Any]) -> int:
+    def _sum(self, width: int, parts: list[Any]) -> int:
+        """`width` is the number of parts in one item if the order of the items does not count, and else 0."""
         sums = [(self._sums[id(each)],) if type(each) is dict else each for each in parts]
-        return checksum(sorted(map(ascii, sums)) if is_set else sums)
+        items = zip(sums[::2], sums[1::2], strict=True) if width == 2 else sums
+        return checksum(sorted(map(ascii, items)) if width else sums)
 
 
 def _compared_fields(classes: Classes, kind: type) -> list[str]:

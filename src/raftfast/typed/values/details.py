@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import Enum
-from itertools import chain, repeat
+from itertools import chain, islice, repeat
 from operator import itemgetter
 from typing import Any, TypeAlias
 
@@ -156,16 +156,28 @@ class Details:
         attributes = list(self._attributes())
         if self._is_linked and self._left_out:
             self._compared = self._sums_of_descriptions()
-        self._compared += (
-            each[1:]
-            for each in attributes
-            if each[0] == "attribute" and each[2][:1] != "_" and type(each[3]) in SCALARS
-        )
+        self._compared += _public_scalars(attributes)
         total = None
         for each in self._compared:
             total = checksum(each, total or 0)
         same = (("same", *each) for each in self._found.shared)
         return total, chain(self._of_members(), self._details, self._left_out, self._of_containers, same, attributes)
+
+    def loose_checksum(self) -> int:
+        """Takes the place of `finish`. The result depends on no order of keys from `since.LINKED_RECORDS` on.
+
+        So it leaves out the position of a key, and the path of an attribute: a shared object has the first of several.
+        """
+        items = [*self._compared, *((path[0], *rest) for path, *rest in _public_scalars(self._attributes()))]
+        cycles = 0
+        if self._is_linked:
+            rows = [(*path, *data[-2:]) for _, path, *data in self._left_out]
+            describers = [self._describer, self._of_text]
+            checksums = DescribedChecksums(self._derived.classes, describers, self._in_text, is_loose=True)
+            sums, cycles = checksums.of([each for row in rows for each in row])
+            rest = iter(sums)
+            items += [list(islice(rest, len(row))) for row in rows]
+        return cycles + sum(checksum(each) ** 2 for each in items)
 
     def _sums_of_descriptions(self) -> list[Any]:
         parts = [each for _, path, *data in self._left_out for each in (*path, *data)]
@@ -213,6 +225,13 @@ def _check_keys(outline: walk.Outline, hint: Any, container: Any) -> None:
         raise Undescribable("holds a key whose hash needs an attribute that is no field: make that a field") from None
     if outline.kind == Kind.DICT and count < len(container):
         raise Undescribable("holds two keys whose fields make them equal: take a key out of its dict to change it")
+
+
+def _public_scalars(attributes: Iterable[Detail]) -> Iterator[Detail]:
+    """Yields the path, the name and the value of each attribute that digests cover."""
+    for each in attributes:
+        if each[0] == "attribute" and each[2][:1] != "_" and type(each[3]) in SCALARS:
+            yield each[1:]
 
 
 def _is_converted(outline: walk.Outline, value: Any) -> bool:
