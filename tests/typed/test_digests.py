@@ -338,7 +338,7 @@ def test_digest_covers_a_fixed_offset() -> None:
 
 @pytest.mark.medium
 def test_other_digests_need_another_form() -> None:
-    """Members of two releases would repair each other for ever. So raise `DIGEST_FORM` with this value."""
+    """Members of two releases would repair each other. So a new hash needs a `DIGEST_FORM` not yet released."""
     found = hashlib.sha256()
     for hint, make in NESTINGS.values():
         member = member_with(hint, lambda make=make: make({1: 5, 2: 6}))

@@ -160,6 +160,7 @@ class CommandCode(Code):
         self._inner = state._inner
         self._commands = _commands_of(state)
         self._methods = self._commands.methods
+        self.compared_state = None if router.has_user_snapshot() else router.compared_state
         self.make_spare = spare_maker(state)
         self.refusals = refuse_nondeterministic(state)
         self._text: tuple[bytes | None, str] = None, ""

@@ -29,7 +29,7 @@ from raftfast.testing.machine import Registers
 from raftfast.testing.world.process import SimulatedNode
 
 from .client_runs import ClientSimulation, SimulatedClient, _Process
-from .repairs import _Files
+from .repairs import _Files, with_key_order
 
 __all__ = ["EPISODES", "Edits"]
 
@@ -153,6 +153,7 @@ class _Edited(SimulatedNode):
         self.history.node = self
         self.code = _Code(self)
         machine.compared_state = self.history.compared_state
+        with_key_order(self.code, self, self.history.compared_state)
         machine.apply = partial(self._apply, machine)
         self.member.on_module = self._on_module
         self.member.count = partial(self._count, self.member)

@@ -6,9 +6,11 @@ in which the right state is known.
 
 from __future__ import annotations
 
+import copy
 import math
 import zlib
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from raftfast.core.member import Need
@@ -59,6 +61,18 @@ class Ledger(Registers):
     def compared_state(self) -> tuple[str, list[bytes]]:
         is_misread, self.is_misread = self.is_misread, False
         return "1", [b"%d %d" % (self.total, is_misread)]
+
+
+def with_key_order(code: Code, node: SimulatedNode, compared_state: Callable[[], tuple[str, list[bytes]]]) -> Code:
+    """Gives two seeds in three a loose digest. In one, each process has its own order, as after a set loop."""
+
+    def with_order(order: bytes, is_loose: bool, is_brief: bool) -> tuple[str, list[bytes]]:
+        form, pieces = compared_state()
+        return form, pieces if is_loose else [*pieces, order]
+
+    if kind := node.simulation.seed % 3:
+        code.compared_state = partial(with_order, b" %d" % node.number if kind == 2 else b"")
+    return code
 
 
 def _registers_of(ledger: Any) -> bytes:
@@ -128,7 +142,8 @@ class _Node(StrictNode):
             self.note("refuses", refusal)
             self.vouch()
             return
-        self._comparison = Comparison(self.driver, self._send, self.release, self._files, simulation.pace, self.later)
+        code = with_key_order(copy.copy(self.release), self, self.ledger.compared_state)
+        self._comparison = Comparison(self.driver, self._send, code, self._files, simulation.pace, self.later)
         self.member.on_module = self._on_module
         self._run_procedure(self._watch.record())
         self.later(simulation.pace.tick, self._tick)

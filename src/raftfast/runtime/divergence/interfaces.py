@@ -8,6 +8,8 @@ from typing import NamedTuple, Protocol
 from raftfast.runtime.storage import BackupHead, SnapshotFile
 from raftfast.statemachine import Replacement, StateMachine
 
+ComparedState = Callable[[bool, bool], tuple[str, Iterable[bytes]] | None]
+
 
 class Change(NamedTuple):
     """A command whose source has changed. Its calls begin with `prefix`, and `part` says for people what is new."""
@@ -21,7 +23,7 @@ class Spare(NamedTuple):
     """A new machine like that of a node, on which any thread may replay the log."""
 
     machine: StateMachine
-    compared_state: Callable[[], tuple[str, Iterable[bytes]] | None]
+    compared_state: ComparedState
     replacement: Callable[[], Replacement]
     """Returns what gives the node's machine the state that this one has then. Blocking."""
 
@@ -82,6 +84,11 @@ class Code:
     """The environment variable that names the commands whose changes do not count."""
 
     in_force = CodeInForce()
+
+    compared_state: ComparedState | None = None
+    """Takes the place of the machine's method, with two flags. A *loose* state has no order of keys. A *brief* one may
+    lack what these commands can't change.
+    """
 
     make_spare: Callable[[], Spare] | None = None
     """None if a second machine might share files or other resources with the first."""

@@ -14,7 +14,7 @@ from raftfast.runtime.opening import new_id, restore_state
 from raftfast.runtime.storage import Storage, app_of, inspect
 from raftfast.statemachine import Replacement
 
-from .digests import hash_of
+from .digests import Digest, hash_of
 from .interfaces import Spare
 
 
@@ -26,11 +26,11 @@ class _NoChance:
 
 
 def reload_state(
-    member: Member, storage: Storage, spare: Spare, context: Context, index: int, digest: str
+    member: Member, storage: Storage, spare: Spare, context: Context, index: int, verdict: Digest
 ) -> Replacement:
     """Returns the state that the folder gives at `index`. No compaction may run meanwhile. Blocking.
 
-    The commands run in `context`. Raises SnapshotError unless that state has the `Digest.state` `digest`, and
+    The commands run in `context`. Raises SnapshotError unless that state is that of the verdict, and
     passes on the errors of reading it.
     """
     conf = inspect(storage.path)
@@ -44,7 +44,7 @@ def reload_state(
         if member.closed:
             raise SnapshotError("the node is closing")
         context.run(reader.applier.run, 0.0, lambda began: member.closed)
-    compared = spare.compared_state()
-    if compared is None or hash_of(pieces_of(machine, compared[1], "compared_state")) != digest:
+    compared = spare.compared_state(*verdict.flags)
+    if compared is None or hash_of(pieces_of(machine, compared[1], "compared_state")) != verdict.state:
         raise SnapshotError("its data directory does not give the earlier state")
     return spare.replacement()

@@ -148,7 +148,7 @@ class Repair:
         context = new_command_context()
 
         def read() -> Replacement:
-            return reload_state(member, driver.storage, make_spare(), context, index, verdict.state)
+            return reload_state(member, driver.storage, make_spare(), context, index, verdict)
 
         def done(result: Replacement | Exception) -> None:
             self._is_working = False
