@@ -151,7 +151,7 @@ async def test_client_with_other_code_reads_only_what_stays(release, tmp_path) -
         assert await read(client) == {"first": "text", "second": "text"}
 
 
-async def test_shared_containers_wait_for_no_witness(release, tmp_path, monkeypatch) -> None:
+async def test_shared_containers_wait_for_no_witness_and_no_comparison(release, tmp_path, monkeypatch) -> None:
     first = release("first")
     async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
         await begin(made)
@@ -159,7 +159,15 @@ async def test_shared_containers_wait_for_no_witness(release, tmp_path, monkeypa
         await client.state.note("second", "text")
         monkeypatch.setattr("raftfast.runtime.divergence.witnesses.Witnesses._ask_soon", None)  # asking would raise
         assert client._member().sessions.unconfirmed[0]
+        monkeypatch.setattr(client._member().barriers, "may_serve", lambda deadline: False)
         assert await client.counter("visits").add(1) == 1
+        assert await client.counter("visits").get() == 1
+        assert await client.dict("flags", int).get("dark") is None
+        read = asyncio.create_task(client.barrier())
+        await client.counter("visits").add(1)
+        await until(lambda: client._member().barriers.confirmed_reads)
+        assert not read.done()
+        read.cancel()
 
 
 async def test_worker_with_a_fix_takes_over_the_only_voter(release, tmp_path) -> None:

@@ -336,7 +336,7 @@ class Edits(ClientSimulation):
     def _on_read(self, barrier: Barrier, node: _Edited) -> None:
         if node.member is not None and node.gave_up_at < self.timeline.now:
             self._check(node.history.letters, f"a read at node {node.number}")
-        elif self._is_calm and node.member is not None:
+        elif self._is_calm and node.member is not None and all(each.is_up for each in self.nodes):
             raise BrokenInvariant(f"node {node.number} has served a read without a comparison")
         self._read(barrier, node)
 
@@ -378,8 +378,11 @@ class Edits(ClientSimulation):
         self.excuse("the last voter with the code in force is lost")
 
     def excuse(self, reason: str) -> None:
-        """Ends the checks of the history until the deploy is over. An episode has no excuse."""
-        if not (self._is_excused or self._is_calm):
+        """Ends the checks of the history until the deploy is over.
+
+        An episode has no excuse, unless the last voter with the old code must stop before most voters have the new one.
+        """
+        if not (self._is_excused or (self._is_calm and len(self._voter_ids) > 2)):
             self.trace.note(self.timeline.now, 0, "excused", reason)
             self._is_excused = True
 

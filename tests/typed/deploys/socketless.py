@@ -96,7 +96,7 @@ class ListNode(Shared[Any]):
         self._site = site
         self._at = at
         self.facts = _Facts(site, at)
-        calls = NodeCalls(site.config, self._submit, NotImplemented, self.barrier, lambda: self.facts)
+        calls = NodeCalls(site.config, self._submit, NotImplemented, self.barrier, self.barrier, lambda: self.facts)
         self._machine = Machine(state, ..., calls)
         self._machine.allow_reads(b"\1", checks_fields=False)
         self._router = self._machine.machine

@@ -34,10 +34,11 @@ class RemoteRead(NamedTuple):
 
 
 class _Waiting:
-    def __init__(self, token: Any, deadline: float, is_forwarded: bool) -> None:
+    def __init__(self, token: Any, deadline: float, is_forwarded: bool, is_of_state: bool = False) -> None:
         self.token = token
         self.deadline = deadline
         self.is_forwarded = is_forwarded
+        self.is_of_state = is_of_state
 
 
 def _late_read(is_behind: bool) -> NotLinearizable:
@@ -62,13 +63,17 @@ class Barriers:
         """The reads of each outstanding request, by its number."""
         self.confirmed_reads: list[tuple[int, list[_Waiting]]] = []
         self.may_serve: Callable[[float], bool] | None = None
-        """Gets the deadline of each read of this node whose index is applied. The read waits until it returns True."""
+        """Gets the deadline of each read of the state whose index is applied. The read waits until it returns True."""
+        self.table_reads = 0
+        """How many reads in `intake` are those of shared containers, which no edit of a command can change."""
         self._number = 0
         self._not_before = 0.0
 
     def gather(self, now: float) -> None:
         for reads in self.intake.take_batches():
-            self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout, False))
+            is_of_state = reads.count != self.table_reads
+            self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout, False, is_of_state))
+        self.table_reads = 0
 
     def add_forwarded(self, token: Any, now: float) -> None:
         """Adds a read that needs no applying here, as a client's. `token` gets its index once that is committed."""
@@ -110,7 +115,7 @@ class Barriers:
             left = []
             for read in batch:
                 if index > (commit_index if read.is_forwarded else last_applied) or (
-                    self.may_serve is not None and not (read.is_forwarded or self.may_serve(read.deadline))
+                    self.may_serve is not None and read.is_of_state and not self.may_serve(read.deadline)
                 ):
                     left.append(read)
                 else:

@@ -148,9 +148,12 @@ class Edits:
         held = member.proposals.pending.held_answers
         is_pending = own.is_in_force and own.first > 0  # one verdict ends that
         is_voter = member.node_id in member.raft.voters
-        is_urgent = self.witnesses.needs_comparison or member.doubt.start_waits_for or (is_pending and is_voter)
+        has_calls = self.witnesses.needs_comparison
+        # A client may keep its code for days, so its calls keep to the budget if they can.
+        may_not_wait = (has_calls or is_pending) if is_voter else (has_calls and not self._is_cheap)
+        is_urgent = may_not_wait or member.doubt.start_waits_for
         self._has_reads &= bool(member.barriers.confirmed_reads)
-        needs_verdict = is_urgent or is_pending or self._has_reads
+        needs_verdict = is_urgent or is_pending or has_calls or self._has_reads
         if needs_verdict and now > self._wished_at + self._config.heartbeat_interval / 2:
             self._ask(is_urgent=bool(is_urgent) and not own.is_wrong)
         if needs_verdict or held or own.is_recording or self._stopped_until > -math.inf:

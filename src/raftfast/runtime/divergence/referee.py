@@ -52,7 +52,9 @@ class Referee:
             self._bases[node_id] = basis
 
     def _failed(self) -> set[str]:
-        return {node.id for node in self._member.state.nodes.values() if node.voter and node.failed}
+        """A voter that is back may answer calls, and become ready, before its mark is gone."""
+        marked = (node.id for node in self._member.state.nodes.values() if node.voter and node.failed)
+        return {each for each in marked if not self._member.raft.may_lead_next(each)}
 
     def verdict(self, votes: Mapping[str, Digest], majority: Majority, now: float) -> Digest | None:
         """Does `verdict_among`. Once an edit has made a difference, it waits for each voter that fails."""
