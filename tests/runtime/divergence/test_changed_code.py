@@ -437,6 +437,24 @@ async def test_slow_stop_of_a_lone_worker_is_graceful_while_another_one_calls(sh
         assert (await made.server(0, state=shops["changed"]())).state.balance in (100, 199)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("never_quiet")
+async def test_calls_of_other_workers_outlast_the_slow_stop_of_a_lone_one(shops, tmp_path) -> None:
+    def options() -> dict[str, Any]:
+        return {"state": shops["first"](), "mode": "auto"}
+
+    async with site(tmp_path, 1, settings={"patience": 2.5}, each=options) as made:
+        workers = [await made.server(0, **options()) for _ in range(2)]  # only one of them will get the folder
+        await workers[0].state.pay(100)
+        async with slow_stop(made.members[:1]):
+            calls = asyncio.gather(*(call for each in workers for call in (each.state.pay(100), each.barrier())))
+            await asyncio.sleep(3.0)
+            assert not calls.done()
+        await calls
+        await workers[0].barrier()
+        assert workers[0].state.balance == 300
+
+
 @pytest.mark.usefixtures("never_quiet")
 @pytest.mark.parametrize("voters", [1, 3])
 async def test_learner_answers_no_call_that_the_last_snapshots_lack(shops, voters: int) -> None:
