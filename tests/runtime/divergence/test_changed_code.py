@@ -260,7 +260,7 @@ async def test_crash_just_after_a_deploy_and_a_rollback_change_no_answer(shops, 
         await asyncio.gather(*map(cluster.kill, cluster.nodes))
         await deployed(cluster, kinds, shops["first"], [0, 1, 2])
         assert all(node._member().raft.doubt for node in cluster.nodes)
-        await deployed(cluster, kinds, shops["changed"], [2])
+        await deployed(cluster, kinds, shops["changed"], [0, 1, 2])  # one that has got a snapshot has only a trial
         await until(lambda: all(node.ready for node in cluster.nodes))
         assert [node.state.balance for node in cluster.nodes] == [99] * 3
 
@@ -271,7 +271,13 @@ async def test_member_that_has_only_stored_a_call_of_new_code_does_not_replay_it
     kinds = [shops["first"]]
     async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
         await cluster.nodes[0].state.clear()
-        await asyncio.gather(*(node.close() for node in cluster.nodes))
+        await until(lambda: len({node.status().last_applied for node in cluster.nodes}) == 1)
+        await asyncio.gather(*map(cluster.kill, cluster.nodes[:2]))
+        # As after a hand-over that a stop has cut short, its term is not below that in which the others will answer.
+        inner = cluster.nodes[2]._member()
+        inner.raft.observe_term(inner.raft.current_term + 5, inner.now, None)
+        cluster.nodes[2]._known().schedule()
+        await cluster.nodes[2].close()
         await deployed(cluster, kinds, shops["changed"], [0, 1])
         await until(lambda: all(node.ready and not node._member().applier.on_commands for node in cluster.nodes[:2]))
         with monkeypatch.context() as patch:
