@@ -45,7 +45,7 @@ RECORD_BYTES = 104
 PAGE_RECORDS = 100
 PAGE_BYTES = PAGE_RECORDS * RECORD_BYTES
 
-_to_json = json.JSONEncoder(separators=(",", ":")).encode
+_to_json = json.JSONEncoder(separators=(",", ":"), default=lambda value: getattr(value, "name", str(value))).encode
 
 
 @dataclasses.dataclass(frozen=True)
@@ -103,8 +103,10 @@ class Setup:
     """The settings of a node with a `State`, if they are not the defaults."""
 
 
-def as_json(record: User) -> str:
-    return _to_json(vars(record))
+def as_json(record: Any) -> str:
+    if isinstance(record, Order):
+        return _to_json({name: getattr(record, name) for name in Order.__slots__})
+    return _to_json(vars(record)) if dataclasses.is_dataclass(record) else record.model_dump_json()
 
 
 def batches(numbers: Sequence[int], size: int) -> Iterator[Sequence[int]]:
@@ -428,7 +430,7 @@ class ValkeyServer(Replica):
         return self.address == self.peers[0]
 
     async def put(self, number: int) -> None:
-        key, record = user(number)
+        key, record = self.setup.make(number, self.setup.record)
         await (self.client.set(key, as_json(record)) if await self.is_leader() else self.client.get(key))
 
     async def put_many(self, numbers: Sequence[int]) -> None:

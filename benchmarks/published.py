@@ -59,7 +59,7 @@ SECTIONS = {
     "large-states": Section(
         PAGE,
         [
-            f"{LARGE_STATE} 3 --only large,valkey,large-order,large-union,dict",
+            f"{LARGE_STATE} 3 --only large,valkey,large-order,large-union,large-real,dict",
             f"{LARGE_STATE} 1 --only large,valkey --records 10000000",
         ],
     ),
