@@ -28,6 +28,24 @@ def test_error_tells_two_classes_of_one_name_apart(define: Any) -> None:
 Order = make_dataclass("Order", [("id", int)])
 
 
+RushOrder = make_dataclass("RushOrder", [("hours", int)], bases=(Order,))
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "cure", "cured"),
+    [
+        (Order, RushOrder(1, 2), "write `Order | RushOrder`", Order | RushOrder),
+        (Order | int, RushOrder(1, 2), "write `Order | RushOrder`", Order | RushOrder | int),
+        (str, None, "add `| None`", str | None),
+    ],
+)
+def test_error_names_the_hint_that_takes_the_value(hint: Any, value: Any, cure: str, cured: Any) -> None:
+    with pytest.raises(TypeError) as caught:
+        Form(hint).write(value)
+    assert cure in str(caught.value)
+    assert Form(cured).decode(Form(cured).write(value)) == value
+
+
 class Shop(raftfast.State):
     last: Order | None = None
 

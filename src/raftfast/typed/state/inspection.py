@@ -20,7 +20,7 @@ from raftfast.typed.values import walk
 from raftfast.typed.values.hints import MAX_STORED_DEPTH
 from raftfast.typed.values.outlines import outline_of
 from raftfast.typed.values.pieces import codec_of
-from raftfast.typed.values.shapes import ABSENT, DictLike, JsonShape, PathKey, Refused, Shape, must_be
+from raftfast.typed.values.shapes import ABSENT, DictLike, JsonShape, PathKey, Refused, Shape
 from raftfast.typed.values.singles import is_plain_value
 from raftfast.typed.values.walk_kinds import Kind
 
@@ -125,7 +125,8 @@ class Inspection:
             way = (*way, outline.shape.adapter.kind)
         if outline.kind == Kind.RECORD and type(value) is not outline.cls:
             if (own := self._classes.record_of(type(value))) is None:
-                raise Refused(f"{must_be(outline.cls.__name__, value)}, which has a field of no supported type")
+                reason = f"must be {outline.cls.__name__}, not {type(value).__name__}"
+                raise Refused(f"{reason}, which has a field of no supported type")
             outline = outline_of(own)
         changes, new_keys = {}, {}
         where: Any = _IN_KEY

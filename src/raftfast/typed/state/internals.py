@@ -129,10 +129,18 @@ class StateInternals(dispatch.Executor):
         # Compiled code notes the system's thread. All of gevent's threads share it, but each has its own context.
         return self.applying == ident_before_patch() and IS_UPDATING_STATE.get()
 
+    def _plain_call(self, verb: str) -> str:
+        """Returns what a command must write in place of `self.verb()`, or of `super().verb()`."""
+        kind = type(self.state)
+        plain = f"{kind.__name__}.{verb}(self, ...)"
+        owners = [each.__name__ for each in kind.__mro__ if verb in vars(each)]
+        if len(owners) > 1 and self.forms.level >= since.OVERRIDDEN_COMMANDS:
+            return f"{plain}. In place of super(), name the base class, as in {owners[1]}.{verb}(self, ...)"
+        return plain
+
     def _propose(self, spec: CommandSpec, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         if self.applying and self._is_called_by_command():
-            plain = f"{type(self.state).__name__}.{spec.verb}(self, ...)"
-            raise TypeError(f"a command can't await another command: call {plain}")
+            raise TypeError(f"a command can't await another command: call {self._plain_call(spec.verb)}")
         try:
             if self.adapt is None:
                 answer = self._answer(spec, spec.encode(args, kwargs))
