@@ -42,6 +42,7 @@ PAGE = "benchmarks/README.md"
 GUIDE = "docs/throughput.md"
 FIXED_RATE = "python benchmarks/fixed_rate.py --only"
 COMPACTION = f"{FIXED_RATE} compaction --members 3 --kinds"
+INDEXES = "python benchmarks/indexes.py --only"
 LARGE_STATE = "python benchmarks/large_state.py --rounds"
 
 SECTIONS = {
@@ -65,6 +66,7 @@ SECTIONS = {
     ),
     "peak-memory": Section(PAGE, ["MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --scales 10"]),
     "on-disk-state-with-sqlite": Section(PAGE, ["python benchmarks/sqlite_state.py"]),
+    "indexes": Section(PAGE, [f"{INDEXES} memory,operations", f"{INDEXES} types --records 200000", f"{INDEXES} limit"]),
     "compaction-under-load": Section(PAGE, [f"{COMPACTION} raw,dict,counters,queues,slots,order,plain,list,pydantic"]),
     "a-largedict-at-its-limit": Section(PAGE, [f"{COMPACTION} large-pydantic --then read,delete,join"]),
     "schema-migration-under-load": Section(PAGE, [f"{FIXED_RATE} update"]),
