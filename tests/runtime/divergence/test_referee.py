@@ -10,7 +10,7 @@ import pytest
 from raftfast.core.consensus import ProgressState
 from raftfast.runtime.divergence.digests import Basis, Digest
 from raftfast.runtime.divergence.interfaces import CodeInForce
-from raftfast.runtime.divergence.referee import NO_MAJORITY, Referee
+from raftfast.runtime.divergence.referee import NO_MAJORITY, UNKNOWN, Referee
 
 
 def referee(*, failed: str = "", back: str = "", installs: str = "", difference: list[str] | None = None) -> Referee:
@@ -24,7 +24,8 @@ def referee(*, failed: str = "", back: str = "", installs: str = "", difference:
     )
     nodes = {each: SimpleNamespace(id=each, voter=True, failed=each in failed) for each in "abc"}
     doubt = SimpleNamespace(killed_members=lambda now: set())
-    member: Any = SimpleNamespace(raft=raft, state=SimpleNamespace(nodes=nodes), doubt=doubt)
+    links = SimpleNamespace(infos={1: None})
+    member: Any = SimpleNamespace(raft=raft, state=SimpleNamespace(nodes=nodes), doubt=doubt, links=links)
     code: Any = CodeInForce()
     code.difference = lambda: difference
     return Referee(member, code)
@@ -63,3 +64,12 @@ def test_code_of_a_voter_counts_as_soon_as_it_is_back(back: str, wanted: str) ->
     for each, it in votes.items():
         leader.note(each, it.basis)
     assert leader.wanted_source(votes["c"]) == wanted
+
+
+@pytest.mark.parametrize(("link", "wanted"), [(1, NO_MAJORITY), (2, UNKNOWN)], ids=["open link", "ended link"])
+def test_code_of_a_voter_is_unknown_once_its_link_has_ended(link: int, wanted: str) -> None:
+    leader = referee()
+    leader.note("a", Basis(0, True, "third"))
+    leader.note("b", Basis(0, False, "new"), 1)
+    leader.note("c", Basis(0, True, "old"), link)
+    assert leader.wanted_source(vote("x", 0)) == wanted

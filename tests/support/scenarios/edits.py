@@ -565,6 +565,9 @@ class Edits(ClientSimulation):
             or self.run_until(lambda: node.is_up and is_ready(node.member), 20 * self._timeout)
         ):
             self.fail(f"node {node.number} does not become ready, although no call differs any more")
+        most = [each for each in self.nodes if each.node_id in self._voter_ids and each.running is release]
+        if 2 * len(most) > len(self._voter_ids) > 2 and node.code.other_commands():
+            self.fail(f"node {node.number} is ready before the code of most voters is in force")
 
     def change_and_restart(self) -> None:
         """Members that have applied calls with the wrong code restart, and then outnumber the right one."""

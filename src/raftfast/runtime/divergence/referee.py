@@ -40,16 +40,21 @@ class Referee:
     def __init__(self, member: Member, code: CodeInForce) -> None:
         self._member = member
         self._code = code
-        self._bases: dict[str, Basis] = {}
+        self._bases: dict[str, tuple[Basis, int | None]] = {}
         self._term = 0
 
-    def note(self, node_id: str, basis: Basis) -> None:
-        """Takes what a member has last said of itself."""
+    def note(self, node_id: str, basis: Basis, link: int | None = None) -> None:
+        """Takes what a member has last said of itself, on a `link` unless it is this one."""
         if self._term != self._member.raft.current_term:
             self._term = self._member.raft.current_term
             self._bases.clear()
         if basis.source:
-            self._bases[node_id] = basis
+            self._bases[node_id] = basis, link
+
+    def _basis_of(self, node_id: str) -> Basis | None:
+        """A basis ends with its link, because the member may have restarted with other code."""
+        basis, link = self._bases.get(node_id, (None, None))
+        return basis if link is None or link in self._member.links.infos else None
 
     def _failed(self) -> set[str]:
         """A voter that is back may answer calls, and become ready, before its mark is gone."""
@@ -71,7 +76,7 @@ class Referee:
         """Returns the source of most voters. If the code in force has no voter left, that of the verdict will do."""
         voters = self._member.raft.voters
         live = sorted(voters - self._failed())
-        bases = [self._bases[each] for each in live if each in self._bases]
+        bases = [basis for basis in map(self._basis_of, live) if basis is not None]
         for source, count in Counter(basis.source for basis in bases).most_common(1):
             if 2 * count > len(voters):
                 return source
@@ -86,6 +91,6 @@ class Referee:
             if not is_noted:
                 self._code.note_difference(sorted(self._failed()))
         elif is_noted:
-            bases = [self._bases.get(each) for each in self._member.raft.voters - self._failed()]
+            bases = map(self._basis_of, self._member.raft.voters - self._failed())
             if all(basis and basis.is_in_force and not basis.first for basis in bases):
                 self._code.note_difference(None)
