@@ -12,6 +12,7 @@ from inspect import getattr_static, ismemberdescriptor
 from typing import Any
 
 from . import walk
+from .cached import cached_property
 from .classes import Classes, can_make
 from .describing import BASES, Factory, base_of
 from .encoding import form_of
@@ -27,6 +28,7 @@ from .walk_kinds import SCALARS, Kind
 _ORDER = {"value": 0, "class": 0, "same": 1}
 """These kinds replace objects, so they come before all that refer to objects."""
 
+_PLAIN = (list, dict)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 
 
@@ -51,7 +53,7 @@ class DetailReader:
         self._moved: dict[str, Any] = {}
         """The new first place of each shared value whose first place was in a field that this program has deleted."""
         self._shared: set[int] = set()
-        self._later_places: set[str] = set()
+        self._later_paths: list[list[Any]] = []
         """The paths at which a shared value comes again."""
         self._outdated: dict[int, tuple[int, Any]] = {}
         """The records with code of their own in which a part was replaced, each with the depth of that part."""
@@ -65,7 +67,8 @@ class DetailReader:
         """Applies stored details. Raises Unreadable."""
         try:
             for kind, path, *data in sorted(details, key=lambda detail: _ORDER.get(detail[0], len(_ORDER))):
-                self._apply(kind, path, data)
+                if kind != "same" or not self._share_item(path, *data):
+                    self._apply(kind, path, data)
             for _, record in sorted(self._outdated.values(), key=lambda each: each[0]):
                 self._code.run(record)
             self._code.undo()
@@ -81,7 +84,7 @@ class DetailReader:
             return
         value = self._at(path)
         if kind == "same":
-            self._later_places.add(repr(path))
+            self._later_paths.append(path)
             if value is not ABSENT:
                 self._share(path, value, *data)
         elif kind == "attribute":
@@ -105,6 +108,11 @@ class DetailReader:
             new = self._empty(base_of(value), *data)
             self._put(self._fields, path, with_content(new, base_of(value), value))
 
+    @cached_property
+    def _later_places(self) -> set[str]:
+        """`_ORDER` has completed `_later_paths` before any detail needs this."""
+        return set(map(repr, self._later_paths))
+
     def _add(self, kind: str, name: str, *data: Any) -> None:
         outline = self._outlines.get(name)
         if outline is None:
@@ -126,6 +134,25 @@ class DetailReader:
         built = list(map(self._whole, item, hints[-len(item) :]))
         hash(built[0] if is_dict else None)
         self.items.setdefault(name, []).append([position, *built])
+
+    def _share_item(self, path: list[Any], first: list[Any]) -> bool:
+        """Does quickly what `_apply` does if both places are items of plain lists or dicts. Returns whether it did."""
+        if len(path) != 2 or len(first) != 2 or path[0] not in self._outlines or first[0] not in self._outlines:
+            return False
+        items: Any = self._fields.get(path[0])
+        others: Any = self._fields.get(first[0])
+        if type(items) not in _PLAIN or type(others) not in _PLAIN:
+            return False
+        try:
+            value, shared = items[path[1]], others[first[1]]
+        except (LookupError, TypeError):  # the step is the position of a key, or does not fit
+            return False
+        if type(value) is not type(shared):
+            return False
+        items[path[1]] = shared
+        self._later_paths.append(path)
+        self._shared.add(id(shared))
+        return True
 
     def _share(self, path: list[Any], value: Any, first: list[Any]) -> None:
         shared = self._at(first)
