@@ -13,6 +13,7 @@ A figure is the median of the rounds. The garbage collector is off, because its 
 import argparse
 import dataclasses
 import gc
+import operator
 import time
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator, Sequence
@@ -134,6 +135,24 @@ KINDS = {
 }
 
 
+CONVERTED = {"+ URL": True, "+ IP address": False, "+ a fraction, with `store_as`": True}
+"""The rows whose field is stored as its `str`, each with whether raftfast reads that again to check it."""
+
+
+def conversions_for(kind: Kind, count: int, *, is_checked: bool) -> list[Job]:
+    """Returns for each column the calls of the field's own type that it needs, without raftfast."""
+    values = [vars(kind.make(n))["more"] for n in range(count)]
+    parse, texts = type(values[0]), list(map(str, values))
+
+    def read() -> list[object]:
+        return list(map(parse, texts))
+
+    def write() -> list[object]:
+        return list(map(operator.eq, map(parse, map(str, values)), values) if is_checked else map(str, values))
+
+    return [write, read, write, read, read, lambda: (read(), write())]
+
+
 def store_for(kind: Kind) -> type[raftfast.State]:
     class Store(raftfast.State):
         @raftfast.command
@@ -190,7 +209,12 @@ def table(rounds: int, count: int = 1000) -> Iterator[list[str]]:
         ratio = median(own / base for base, own in pairs)
         return f"{ratio:.{0 if ratio >= 9.95 else 1}f}"
 
-    rows = [[title, *(multiple(*item) for item in jobs_for(kind, count).items())] for title, kind in KINDS.items()]
+    rows = []
+    for title, kind in KINDS.items():
+        rows.append([title, *(multiple(*item) for item in jobs_for(kind, count).items())])
+        if title in CONVERTED:
+            jobs = conversions_for(kind, count, is_checked=CONVERTED[title])
+            rows.append(["of that, its own conversion", *map(multiple, plain, jobs)])
     yield ["record", *plain]
     yield ["**plain dataclass**", *(f"{1e6 * median(times) / count:.2f} µs" for times in plain_times.values())]
     yield from rows

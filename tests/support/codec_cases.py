@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, IntFlag
 from importlib.util import find_spec
+from ipaddress import IPv4Address, IPv6Network
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from raftfast.typed.values.encoding import Form
+from raftfast.typed.values.encoding import Form, store_as
 
 
 class Colour(Enum):
@@ -54,6 +55,37 @@ class Checked:
     def __post_init__(self) -> None:
         self.total = sum(self.counts)
         self.counts.sort()
+
+
+@dataclass
+class Spoiled:
+    """Its code changes each kind of part, and then may fail."""
+
+    branches: dict[str, Branch]
+    more: Any
+    recent: deque[int] | None = None
+
+    def __post_init__(self) -> None:
+        if self.more == ["spoil"]:
+            for branch in self.branches.values():
+                branch.name = ""
+                branch.branches.clear()
+            self.branches.clear()
+            self.more.pop()
+            self.recent.append(0)
+
+
+class Route(list[Point]):
+    """A mutable type with a hook, which refuses an empty one."""
+
+
+store_as(Route, list[Point], list, lambda points: Route([points[0], *points[1:]]))
+
+
+def spoiled(recent: deque[int] | None) -> Spoiled:
+    record = Spoiled({"a": Branch("a", [Branch("b")])}, [], recent)
+    record.more.append("spoil")
+    return record
 
 
 class Pair(NamedTuple):
@@ -106,15 +138,22 @@ CASES: list[tuple[Any, Any]] = [
     (Both | Negated, {"op": "or", "terms": ("a", {"terms": "b", "op": "not"}, {"terms": [], "op": "and"})}),
     (list[Literal["a"] | str | float | Spot | Movie], ["a", "b", 0.5, 1, Spot("c"), {"title": "d"}]),
     (list[Wide], [{"k63": 1, "k0": 2, "k32": 3}, {}]),
+    (list[Spoiled], [spoiled(deque([1])), spoiled(None)]),
+    (tuple[Counter[str], OrderedDict[int, Point]], (Counter(a=-1, b=0), OrderedDict({2: Point(), 1: Point(1)}))),
+    (list[deque[timedelta]], [deque(), deque(maxlen=0), deque([timedelta.min, timedelta(1, 0, -1)], 3)]),
+    (dict[str, datetime], {"a": datetime(2026, 1, 2, 3, 4, 5, 6, ZoneInfo("America/St_Johns"))}),
+    (tuple[IPv4Address, IPv6Network, Route | None], (IPv4Address(7), IPv6Network("::/8"), Route([Point()]))),
 ]
 
 if find_spec("pydantic"):
-    from pydantic import create_model
+    from pydantic import AnyUrl, PrivateAttr, create_model
 
     Label = create_model("Label", text=(str, ...), sizes=(list[int], []))
     CASES.append((list[Label], [Label(text="a", sizes=[1]), Label(text="")]))
     Open = create_model("Open", __cls_kwargs__={"extra": "allow"}, size=(int | str, 0))
     CASES.append((list[Label | Open], [Open(size="a"), Open(more=[1]), Label(text="a")]))
+    Page = create_model("Page", url=(AnyUrl, ...), label=(Label, ...), _views=(int, PrivateAttr(0)))
+    CASES.append((Page, Page(url="https://example.com/a", label=Label(text="a", sizes=[1]))))
 
 ODD_TEXTS = [
     b"",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import types
-from collections import deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, date, datetime, time, timedelta, timezone
@@ -12,6 +12,7 @@ from decimal import Decimal
 from enum import Enum, Flag, IntFlag
 from fractions import Fraction
 from functools import partial
+from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path, PureWindowsPath
 from typing import Annotated, Any, Literal, NamedTuple, NotRequired, Optional, Union
 from uuid import UUID
@@ -56,7 +57,8 @@ class Bits(IntFlag):
     HIGH = 8
 
 
-ZONES = st.sampled_from([None, UTC, timezone(timedelta(hours=-3, seconds=1)), ZoneInfo("Europe/Berlin")])
+OFFSETS = [timezone(timedelta(hours=-3, seconds=1)), timezone(timedelta(minutes=-210))]
+ZONES = st.sampled_from([None, UTC, *OFFSETS, ZoneInfo("Europe/Berlin"), ZoneInfo("America/St_Johns")])
 TEXTS = st.text(st.sampled_from('ab"\\\n\t\0\x1f\x7f,:[]{}?é\ud800😀'), max_size=6)
 FLOATS = st.floats() | st.integers(-(10**15), 10**15).map(lambda n: n / 1000)
 INTS = st.integers() | st.sampled_from([-(2**63), 2**63, 10**18 - 1, -(10**18)])
@@ -82,6 +84,9 @@ SINGLES: dict[Any, st.SearchStrategy[Any]] = {
     Bits: st.integers(0, 31).map(Bits),
     Literal["a", 1, True]: st.sampled_from(["a", 1, True]),
     Fraction: st.fractions(),
+    IPv4Address: st.ip_addresses(v=4),
+    IPv6Address: st.ip_addresses(v=6),
+    pydantic.AnyUrl: st.sampled_from(["https://example.com/é?a=\\", "redis://example.com:1"]).map(pydantic.AnyUrl),
 }
 JSON = st.recursive(
     st.none() | st.booleans() | INTS | FLOATS | TEXTS,
@@ -115,6 +120,14 @@ def _pair(one: Drawn, other: Drawn) -> Drawn:
     return _of(lambda first, second: tuple[first, second], recipes, one, other)
 
 
+def _moved(pairs: list[tuple[Any, Any]]) -> OrderedDict[Any, Any]:
+    """Returns an `OrderedDict` whose order is not that of the dict inside it."""
+    items = OrderedDict(pairs)
+    if pairs:
+        items.move_to_end(pairs[0][0])
+    return items
+
+
 keys = st.sampled_from([_single(*each) for each in KEYS.items()])
 singles = st.sampled_from([_single(*each) for each in SINGLES.items()])
 mutable_singles = st.sampled_from(
@@ -128,6 +141,7 @@ mutable_singles = st.sampled_from(
 @st.composite
 def containers(draw: st.DrawFn, inner: st.SearchStrategy[Drawn]) -> Drawn:
     item, key = draw(inner), draw(keys)
+    counts = _many(lambda pairs: Counter(dict(pairs)), _pair(key, _single(int, INTS)))
     return draw(
         st.sampled_from(
             [
@@ -137,6 +151,8 @@ def containers(draw: st.DrawFn, inner: st.SearchStrategy[Drawn]) -> Drawn:
                 _of(lambda hint: set[hint], _many(set, key), key),
                 _of(lambda hint: frozenset[hint], _many(frozenset, key), key),
                 _of(lambda one, other: dict[one, other], _many(dict, _pair(key, item)), key, item),
+                _of(lambda one, other: OrderedDict[one, other], _many(_moved, _pair(key, item)), key, item),
+                _of(lambda hint: Counter[hint], counts, key),
                 _of(lambda hint: Optional[hint], st.just(lambda _: None) | item.recipes, item),  # noqa: UP045
                 _of(lambda hint: Annotated[hint, "a note"], item.recipes, item),
                 _pair(item, key),
@@ -207,6 +223,10 @@ def _model(name: str, fields: list[Field], hook: Any) -> Any:
     return _class(name, (pydantic.BaseModel,), fields, lambda factory: pydantic.Field(default_factory=factory), body)
 
 
+def _private_model(name: str, fields: list[Field], hook: Any) -> Any:
+    return types.new_class(name, (_model(name, fields, hook),), {}, lambda body: body.update(_views=0))
+
+
 def _attrs(name: str, fields: list[Field], hook: Any) -> Any:
     return attrs.frozen(_class(name, (), fields, attrs.Factory, {"__attrs_post_init__": hook} if hook else {}))
 
@@ -228,6 +248,7 @@ LIBRARIES = [
     _dataclass,
     partial(_dataclass, decorate=dataclasses.dataclass(frozen=True, slots=True)),
     _model,
+    _private_model,
     _attrs,
     _struct,
     _named_tuple,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import pickle
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
@@ -89,6 +90,10 @@ USUAL: dict[Any, Callable[[Random], object]] = {
     dict[str, int]: lambda chance: {some_text(chance): 1 for _ in range(chance.randrange(5))},
     dict[int, bool]: lambda chance: dict.fromkeys(chance.sample(range(200), chance.randrange(33)), True),
     Any: lambda chance: {"a": [None, True, some_float(chance), {}], some_text(chance): some_text(chance)},
+    timedelta: lambda chance: timedelta(microseconds=some_int(chance) % 10**19 * chance.choice([1, -1])),
+    Counter[str]: lambda chance: Counter(some_text(chance)),
+    OrderedDict[int, str]: lambda chance: OrderedDict.fromkeys(chance.sample(range(99), chance.randrange(4)), "a"),
+    deque[int]: lambda chance: deque(range(chance.randrange(12)), chance.choice([None, 0, 3, 10, 10**8])),
     Model: lambda chance: Model(total=some_int(chance)),
 }
 
@@ -104,6 +109,10 @@ EDGES: dict[Any, list[str]] = {
         '"2026-03-29T02:30:00+01:00[Europe/Berlin]"',  # the clocks skip this time
         '"2026-10-25T02:30:00+01:00[Europe/Berlin][fold=1]"',
     ],
+    timedelta: ["0", "-9999999999999999999", "86399999999999999999"],
+    deque[int]: ["[null,[1]]", "[2,[1,2]]", "[0,[]]", "[999999999,[]]"],
+    Counter[str]: ['{"1":0,"2":-1}'],
+    OrderedDict[int, int]: ["[2,1,1,2]"],
     set[int]: ["[-1,1,10,2]"],
     set[str]: ['["","a!","a","ab"]'],
     set[float]: ["[1,1.5]", "[1,1.0]"],

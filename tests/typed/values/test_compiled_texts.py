@@ -12,7 +12,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from raftfast.typed.values.encoding import Dialect, Form
-from raftfast.typed.values.shapes import SizeBudget
+from raftfast.typed.values.shapes import SizeBudget, parsed
 from twins import IMPLEMENTATIONS, load_twin
 
 FORMS = {
@@ -23,6 +23,7 @@ FORMS = {
     for level in (1, 3)
 }
 ZONES = [None, UTC, timezone(timedelta(0), "GMT"), timezone(timedelta(hours=-1)), ZoneInfo("UTC")]
+ZONES += [timezone(timedelta(minutes=1439)), timezone(timedelta(microseconds=-1)), ZoneInfo("America/St_Johns")]
 
 
 class Index:
@@ -49,6 +50,7 @@ def test_twins_write_the_same_texts(key: UUID, time: datetime) -> None:
         for form in forms:
             assert form.write(value) == wanted
             assert b"".join(form.pieces(value, size=150)) == wanted.encode()
+            assert repr(form.decode(wanted)) == repr(forms[0].shape.read(parsed(wanted), 3))
 
 
 def test_uuid_with_another_kind_of_integer_is_written_in_a_snapshot() -> None:

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any
 
 from raftfast.typed.values import codec, walk
-from raftfast.typed.values.derived import has_scalars
 from raftfast.typed.values.describing import Undescribable
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, parsed
 from raftfast.typed.values.outlines import outline_of
@@ -78,7 +77,7 @@ def copy_without_details(plan: Plan, shape: Shape, value: Any) -> Any:
     copy = plain_copy(shape, value)
     if found.has_objects:
         return ABSENT if plan.derived.changed(plan.derived.of(found, found.first), outline, (), copy) else copy
-    return copy if has_scalars(outline, (), copy, found.attributes) else ABSENT
+    return copy if walk.Walk().has_scalars(outline, (), copy, found.attributes) else ABSENT
 
 
 def detailed_copy(plan: Plan, shape: Shape, value: Any) -> Any:

@@ -12,7 +12,7 @@ from .describing import NO_DATA, Describer
 from .hints import MAX_STORED_DEPTH
 from .pieces import codec_of
 from .shapes import ABSENT, Refused
-from .walk_kinds import SCALARS, Path
+from .walk_kinds import SCALARS, Path, is_same
 
 Attributes: TypeAlias = dict[tuple[Path, str], Any]
 """The descriptions of attributes, by the path of their record and their name."""
@@ -22,24 +22,6 @@ class Constant(NamedTuple):
     """Stands for the description of a constant of the program. Code that derives an attribute gives the same object."""
 
     identity: int
-
-
-def _is_same(first: Any, second: Any) -> bool:
-    kind = type(first)
-    return kind is type(second) and (first == second if kind in (str, int) else repr(first) == repr(second))
-
-
-def has_scalars(outline: walk.Outline, path: Path, copy: Any, attributes: list[tuple[Path, str, Any, Any]]) -> bool:
-    """Returns whether a copy has exactly these attributes, and all are scalars. Then `Derived.changed` finds none."""
-    found = walk.Walk()
-    found.visit(outline, path, copy)
-    if found.has_objects or len(found.attributes) != len(attributes):
-        return False
-    for at, (place, name, value, _) in enumerate(found.attributes):
-        own = attributes[at]
-        if own[0] != place or own[1] != name or not (own[2] is value or _is_same(own[2], value)):
-            return False
-    return True
 
 
 class Derived:
@@ -73,7 +55,7 @@ class Derived:
         Leaves out those that are no data, and those that differ from copy to copy, as the time does.
         """
         fresh = self._in(outline, path, copy, step)
-        changed = {key: each for key, each in own.items() if not _is_same(each, fresh.get(key, ABSENT))}
+        changed = {key: each for key, each in own.items() if not is_same(each, fresh.get(key, ABSENT))}
         changed |= {key: ABSENT for key, each in fresh.items() if key not in own and each is not NO_DATA}
         if changed.keys().isdisjoint(fresh):
             again = fresh
@@ -82,7 +64,7 @@ class Derived:
         return {
             key: each
             for key, each in changed.items()
-            if each is not NO_DATA and _is_same(fresh.get(key, ABSENT), again.get(key, ABSENT))
+            if each is not NO_DATA and is_same(fresh.get(key, ABSENT), again.get(key, ABSENT))
         }
 
     def changed_in(self, outline: walk.Outline, value: Any) -> tuple[walk.Walk, Attributes]:
@@ -160,7 +142,7 @@ class LiveRecords:
             copy = codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
         except Refused:  # it has no text
             return False
-        if not found.has_objects and has_scalars(outline, (), copy, found.attributes):
+        if not found.has_objects and walk.Walk().has_scalars(outline, (), copy, found.attributes):
             return False
         changed = self._derived.changed(self._derived.of(found, found.first), outline, (), copy)
         keys = {((id(record),), name) for path, name, _, record in found.attributes if (path, name) in changed}
@@ -178,4 +160,4 @@ class LiveRecords:
         """Returns the keys of `by_identity` for the attributes that are new or different."""
         now = self._by_identity(found, before.found)
         then = before.by_identity or self._by_identity(before.found, before.found)
-        return [key for key, each in now.items() if not _is_same(each, then.get(key, ABSENT))]
+        return [key for key, each in now.items() if not is_same(each, then.get(key, ABSENT))]

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import Enum
-from itertools import chain, islice, repeat
-from operator import itemgetter
+from itertools import chain, compress, count, islice, repeat
+from operator import is_not, itemgetter
 from typing import Any, TypeAlias
 
 from raftfast.version import since
@@ -17,7 +17,7 @@ from . import walk
 from .chains import ChainDescriber
 from .checksums import DescribedChecksums, ValueChecksums, checksum
 from .classes import Classes
-from .derived import Constant, Derived, has_scalars
+from .derived import Constant, Derived
 from .describing import NO_DATA, Describer, Undescribable, attributes_of_subclass, base_of
 from .hints import MAX_STORED_DEPTH
 from .outlines import part_of
@@ -31,6 +31,9 @@ _DEPTH = MAX_STORED_DEPTH + 1
 
 _GROUP = 1000
 """The values that go into a checksum in one step. Changing it changes digests."""
+
+_COPIED_BYTES = PIECE_BYTES // 4
+"""The size of the records that are read again in one step. So few copies are freed before they start a collection."""
 
 _VALUE = itemgetter(2)
 """Takes the value out of a finding of a walk."""
@@ -143,9 +146,9 @@ class Details:
                     self._described[at] = self._derived.described(self._describer, value)
         for outline, (listed, _) in self._found.deriving.items():
             codec, records = _list_codec(outline), iter(listed)
-            while any((drafted := codec.draft(None, records, _DEPTH, PIECE_BYTES))[1:]):
-                draft, count, left = drafted
-                self._deriving += [(codec, draft)] * bool(count)
+            while any((drafted := codec.draft(None, records, _DEPTH, _COPIED_BYTES))[1:]):
+                draft, number, left = drafted
+                self._deriving += [(codec, draft)] * bool(number)
                 self._deriving += [(codec, [codec.encode([each], _DEPTH)[1:-1]]) for each in left]
 
     def finish(self) -> tuple[int | None, Iterator[Detail]]:
@@ -188,13 +191,14 @@ class Details:
     def _attributes(self) -> Iterator[Detail]:
         """Yields the attributes that reading would not give back. That runs the code of their classes."""
         attributes = self._found.attributes
-        described = [self._described.get(at, each[2]) for at, each in enumerate(attributes)]
+        described = list(map(self._described.get, count(), map(_VALUE, attributes)))
         lacking: list[tuple[Path, str]] = []
         groups = (codec.decode(b"[%b]" % b"".join(texts), _DEPTH) for codec, texts in self._deriving)
         places = chain.from_iterable(
             zip(repeat(outline), each[::3], each[1::3], each[2::3])
             for outline, (_, each) in self._found.deriving.items()
         )
+        has_scalars = walk.Walk().has_scalars
         for (outline, path, start, stop), copy in zip(places, chain.from_iterable(groups), strict=True):
             if has_scalars(outline, path, copy, attributes[start:stop]):
                 described[start:stop] = [NO_DATA] * (stop - start)
@@ -206,7 +210,8 @@ class Details:
                 if attributes[at][:2] not in changed and not _has_number(described[at]):
                     described[at] = NO_DATA
             lacking += [key for key, each in changed.items() if each is ABSENT]
-        for (path, name, _, _), description in zip(attributes, described, strict=True):
+        are_data = map(is_not, described, repeat(NO_DATA))
+        for (path, name, _, _), description in compress(zip(attributes, described, strict=True), are_data):
             if type(description) is Constant:
                 description = Describer(self._derived.classes, {}).attribute(self._constants[description.identity])
             if description is not NO_DATA:

@@ -52,11 +52,11 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
     """Returns the hook for a class, or None if it has none. `hint` is the class with its arguments."""
     arguments = get_args(hint)
     if kind in _ADDRESSES:
-        return Hook(kind, str, _address, kind, (kind(_ADDRESSES[kind]),))
+        return Hook(kind, str, _address, kind, (kind(_ADDRESSES[kind]),), is_lossless=kind is ipaddress.IPv4Address)
     if kind is OrderedDict:
-        return Hook(kind, dict[arguments or (str, Any)], dict, kind)  # type: ignore[misc]
+        return Hook(kind, dict[arguments or (str, Any)], dict, kind, is_lossless=True)  # type: ignore[misc]
     if kind is Counter:
-        return Hook(kind, dict[*(arguments or (str,)), int], dict, kind)  # type: ignore[misc]
+        return Hook(kind, dict[*(arguments or (str,)), int], dict, _counter, is_lossless=True)  # type: ignore[misc]
     if kind is re.Pattern and arguments != (bytes,):
         parts = attrgetter("pattern", "flags")
         return Hook(kind, tuple[str, int], parts, lambda pair: re.compile(*pair), (re.compile("a+"),))
@@ -75,6 +75,13 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
             if issubclass(kind, base):
                 return Hook(kind, base, plain, kind)
     return None
+
+
+def _counter(counts: dict[Any, int]) -> Counter[Any]:
+    """Returns what `Counter(counts)` does, which takes several times as long."""
+    counter = Counter.__new__(Counter)
+    dict.update(counter, counts)
+    return counter
 
 
 def _address(value: Any) -> str:

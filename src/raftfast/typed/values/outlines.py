@@ -32,7 +32,7 @@ from .shapes import (
     TextShape,
     TupleShape,
 )
-from .singles import has_other_room, is_plain_value, names_of_class, other_slots, was_plain_value
+from .singles import has_other_room, is_plain_value, looks_mutable, names_of_class, other_slots, was_plain_value
 from .unions import UnionShape
 from .walk_kinds import Kind
 
@@ -105,7 +105,7 @@ class _Builder:
         if outline.kind == Kind.RECORD:
             outline.is_mutable = bool(outline.parts or outline.usual is not None) and not self._is_plain(cls)
         elif outline.kind >= Kind.CLOSED:
-            outline.is_mutable = cls.__hash__ in (None, object.__hash__)  # type: ignore[comparison-overlap]
+            outline.is_mutable = looks_mutable(cls)
 
     def _fill_dict(self, outline: walk.Outline, shape: DictShape) -> None:
         outline.kind, outline.key, outline.item = Kind.DICT, self.outline(shape.key), self.outline(shape.item)
@@ -200,12 +200,11 @@ def _attributes_function(shape: RecordShape) -> Callable[[Any], dict[str, Any]]:
     has_private = bool(getattr(shape.kind, "__private_attributes__", None))
 
     def attributes(record: Any) -> dict[str, Any]:
-        if not (has_private or slots) and (usual is None or usual.issuperset(record.__dict__)):
-            return {}
         found = dict(record.__pydantic_private__ or ()) if has_private else {}
-        for name, value in () if usual is None else list(record.__dict__.items()):
-            if name not in (usual or ()) and type(name) is str and name[:1] != "_":
-                found[name] = value
+        if usual is not None and not usual.issuperset(record.__dict__):
+            for name, value in list(record.__dict__.items()):
+                if name not in usual and type(name) is str and name[:1] != "_":
+                    found[name] = value
         for name in slots:
             if (value := getattr(record, name, ABSENT)) is not ABSENT:
                 found[name] = value

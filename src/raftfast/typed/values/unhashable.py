@@ -9,18 +9,14 @@ from __future__ import annotations
 from types import GenericAlias
 from typing import Any, get_args
 
-from .builtin_types import Hook
+from .builtin_types import Hook, HookShape
 from .losses import shapes_inside
 from .records import RecordShape
-from .shapes import CollectionShape, ConvertedShape, DictShape, OptionalShape, Shape, TupleShape
+from .shapes import CollectionShape, DictShape, OptionalShape, Shape, TupleShape
 
 
-class HashableShape(ConvertedShape):
+class HashableShape(HookShape):
     """A hashable subclass of a container. It has the text and the tree of its base, so a hint may change to it."""
-
-    def __init__(self, hook: Hook, inner: Shape) -> None:
-        shape = hook.shape(inner, ())
-        super().__init__(shape.name, shape.head, shape.kind, inner, shape.down, shape.up)
 
 
 def hook_for_hashable(kind: type, hint: Any) -> Hook | None:

@@ -27,6 +27,7 @@ cdef frozenset SCALARS = _kinds.SCALARS
 cdef object ABSENT = _shapes.ABSENT
 cdef object give_way = _kinds.give_way
 cdef object has_usual_zone = _kinds.has_usual_zone
+cdef object is_same = _kinds.is_same
 cdef tuple NO_STEPS = ()
 
 include "include/attributes.pxi"
@@ -62,6 +63,12 @@ cdef inline tuple untracked(tuple finding):
     if finding:
         PyObject_GC_UnTrack(<void*>finding)
     return finding
+
+
+cdef inline bint is_same_scalar(object first, object second) except -1:
+    if type(first) is type(second) and (type(first) is str or type(first) is int):
+        return first == second
+    return first is second or is_same(first, second)
 
 
 @cython.final
@@ -110,7 +117,11 @@ cdef class Walk:
     cdef inline int forget(self) except -1:
         self.is_busy = False
         self.opened = 0
-        return self.reset() if self.first or self.in_keys or self.has_findings() else 0
+        if self.first or self.in_keys or self.shared or self.odd or self.keyed or self.deriving:
+            return self.reset()
+        if self.attributes:
+            self.attributes, self.has_objects = [], False
+        return 0
 
     def visit(self, Outline outline not None, tuple path not None, value):
         self.begin(path)
@@ -164,6 +175,23 @@ cdef class Walk:
                 for key in self.first:
                     if key in constants:
                         return False
+            return True
+        finally:
+            self.forget()
+
+    def has_scalars(self, Outline outline not None, tuple path not None, value, list attributes not None):
+        cdef Py_ssize_t at
+        cdef tuple own, other
+        self.begin(path)
+        self.in_deriving = outline.derives  # nobody needs `deriving`
+        try:
+            self.look(outline, value, False)
+            if self.has_objects or len(self.attributes) != len(attributes):
+                return False
+            for at in range(len(attributes)):
+                own, other = self.attributes[at], attributes[at]
+                if own[0] != other[0] or own[1] != other[1] or not is_same_scalar(own[2], other[2]):
+                    return False
             return True
         finally:
             self.forget()

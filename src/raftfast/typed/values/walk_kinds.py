@@ -60,5 +60,11 @@ def has_usual_zone(value: Any) -> bool:
     return zone is None or type(zone) is timezone or (type(zone) is ZoneInfo and zone.key is not None)
 
 
+def is_same(first: Any, second: Any) -> bool:
+    """Returns whether two scalars or descriptions are stored alike. `==` confuses 0.0 with -0.0, and 1 with True."""
+    kind = type(first)
+    return kind is type(second) and (first == second if kind in (str, int) else repr(first) == repr(second))
+
+
 def give_way() -> None:
     """Does nothing. Compiled code calls it, because another thread can get the GIL only in a function of Python."""

@@ -25,6 +25,7 @@ from .walk_kinds import (
     Path,
     Ranges,
     has_usual_zone,
+    is_same,
 )
 
 __all__ = ["Outline", "Survey", "Walk"]
@@ -150,6 +151,23 @@ class Walk:
             self._look(outline, value, is_held=False)
             is_usual = not (self._is_unchecked or self.shared or self.odd or self.keyed or self.attributes)
             return is_usual and constants.keys().isdisjoint(self.first)
+        finally:
+            self._forget()
+
+    def has_scalars(self, outline: Outline, path: Path, value: Any, attributes: list[Any]) -> bool:
+        """Returns whether a tree has exactly the `attributes` that another walk has found, and all are scalars.
+
+        Remembers nothing.
+        """
+        self._path = list(path)
+        try:
+            self._look(outline, value, is_held=False)
+            if self.has_objects or len(self.attributes) != len(attributes):
+                return False
+            pairs = zip(self.attributes, attributes, strict=True)
+            return all(
+                own[:2] == other[:2] and (own[2] is other[2] or is_same(own[2], other[2])) for own, other in pairs
+            )
         finally:
             self._forget()
 
