@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, make_dataclass
 from datetime import time, timedelta
 from decimal import Decimal
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -209,10 +209,10 @@ def test_warning_names_the_cure_of_a_class_at_three_quarters_of_its_limit(warnin
         (frozenset[str], frozenset(), "MAX_RECORDS"),
         (Any, {}, "MAX_RECORDS"),
         (time, time(1), "MAX_NESTED_RECORDS"),
-        (timedelta, timedelta(1), "MAX_NESTED_RECORDS"),
+        (timedelta, timedelta(1), "MAX_FLAT_RECORDS"),
         (int | str, 1, "MAX_NESTED_RECORDS"),
-        (deque[int], deque(), "MAX_SLOW_RECORDS"),
-        (IPv4Address, IPv4Address(1), "MAX_HOOKED_VALUES"),
+        (deque[int], deque(), "MAX_NESTED_RECORDS"),
+        (IPv4Address, IPv4Address(1), "MAX_SLOW_RECORDS"),
         (Cents | None, Cents(1), "MAX_HOOKED_VALUES"),
     ],
 )
@@ -235,7 +235,7 @@ def test_changing_the_hint_is_advised_only_for_short_values(warnings, item, leng
 @pytest.mark.parametrize(
     ("hint", "make", "expected"),
     [
-        (dict[IPv4Address, int], lambda: {IPv4Address(n): n for n in range(800)}, "800 .*IPv4Address.* 81 %.* as keys"),
+        (dict[IPv6Address, int], lambda: {IPv6Address(n): n for n in range(800)}, "800 .*IPv6Address.* 81 %.* as keys"),
         (set[UUID], lambda: {UUID(int=n) for n in range(4000)}, "4,000 values of the type UUID.* 80 %.* shared dict"),
         (Counter[int], lambda: Counter(range(10_000)), "10,000 values of the type int.* 80 %"),
     ],
@@ -245,7 +245,7 @@ def test_keys_and_items_count(warnings, hint, make, expected) -> None:
     assert re.search(expected, line)
 
 
-@pytest.mark.parametrize(("value", "number"), [(IPv4Address(1), 400), (time(1), 2000), (timedelta(1), 2000)])
+@pytest.mark.parametrize(("value", "number"), [(IPv6Address(1), 400), (time(1), 2000)])
 def test_each_slow_field_of_a_record_counts_if_it_is_set(warnings, value, number) -> None:
     login = make_dataclass("Login", [("first", type(value)), ("last", type(value) | None)], slots=True)
     assert warnings(router_of(logins=(list[login], [login(value, None) for _ in range(number)]))) == []
