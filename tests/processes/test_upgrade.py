@@ -1,4 +1,4 @@
-"""A busy service goes from raftfast 0.18 to level 6, and through a deploy, a lost directory and a restore."""
+"""A busy service goes from raftfast 0.18 to level 6, and through deploys, a lost directory and a restore."""
 
 from __future__ import annotations
 
@@ -6,25 +6,31 @@ import os
 import shutil
 import subprocess
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from real_cluster import NODE_TIMEOUT_MS, PATIENCE
+from service_process import Process
 
 from earlier_releases import unpack_release
 from raftfast.cli.node_process import HOST, poll, unused_ports
 from releases import release
-from service_process import Process
 
 SCRIPT = Path(__file__).with_name("upgraded_service.py")
 LAST_OF_LEVEL_5 = "5a65068"
 KINDS = ("command", "key", "amount", "job", "delayed job", "turn")
 PROGRAM = """
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import raftfast
+
+
+@dataclass
+class Link:
+    label: int
+    back: "Link | None" = field(default=None, compare=False)
 
 
 @dataclass
@@ -40,7 +46,10 @@ class Ledger(raftfast.State, version=2):  # since 2
     entries: list[Entry]
     by_label: dict[int, Entry]
     rows: raftfast.LargeDict[int, Entry]
+    links: dict[int, Link]
+    tips: dict[int, int]
     additions: int = 0  # since 2
+    in_order = raftfast.Index[int, Entry]("rows", "label")  # since 3
 
     @raftfast.command
     def add(self, label: int) -> None:
@@ -53,14 +62,25 @@ class Ledger(raftfast.State, version=2):  # since 2
         self.labels.append(label)  # until 1
         self.labels.extend([label])  # since 2
         self.entries.append(entry)
-        self.by_label[label] = entry
+        self.by_label[label] = entry  # until 3
+        self.by_label.update({label: entry})  # since 4
         self.rows[label] = entry
+        link = self.links[label] = Link(label)
+        link.back = Link(-label, link)
+
+    @raftfast.command
+    def tip(self, label: int) -> int:
+        self.tips[label] = 1  # until 4
+        self.tips[label] = 2  # since 5
+        return self.tips[label]
 
     @raftfast.command
     def mark(self) -> None:
         for entry in self.entries:
             entry.is_marked = True
 """
+VERSIONED, INDEXED, REWRITTEN, FIXED = 2, 3, 4, 5
+"""The releases of `PROGRAM` after the first."""
 
 
 class Service:
@@ -71,7 +91,7 @@ class Service:
         self.processes = started
         (folder / "0.18").mkdir()
         self.old = unpack_release(LAST_OF_LEVEL_5, folder / "0.18")["PYTHONPATH"]
-        for number in (1, 2):
+        for number in range(1, FIXED + 1):
             (folder / f"program-{number}").mkdir()
             shutil.copy(release(number, PROGRAM).__file__, folder / f"program-{number}/program.py")
         self.secret = folder / "cluster.secret"
@@ -91,6 +111,8 @@ class Service:
             started.append(Process(SCRIPT, folder / f"client-{number}.out", common | {"RAFTFAST_MODE": "client"}))
         self.members = started[:3]
         self.clients = started[3:]
+        self.differences: Counter[Path] = Counter()
+        """The signs of a repair that a real change of a command has caused."""
         self.all_write()
 
     def _code(self, *, is_old: bool, program: int) -> dict[str, str]:
@@ -175,10 +197,15 @@ class Service:
             assert not process.ask("migrate")
             assert not process.ask("is_lock_free")
             assert not any(process.ask("add_equal_amounts"))
-            assert "different states" not in process.log.read_text()
             process.ask("resume")
-        assert list(self.folder.glob("data-*/differed-*")) == []
+        assert self.count_differences() - self.differences == Counter()
+        assert state["linked"] == state["command"]
         return state
+
+    def count_differences(self) -> Counter[Path]:
+        """Counts the warnings about different states in each log, and the backups of repairs."""
+        warnings = {each.log: each.log.read_text().count("different states") for each in self.processes}
+        return Counter(warnings) + Counter(self.folder.glob("data-*/differed-*"))
 
 
 def raftfast(*arguments: object) -> None:
@@ -219,15 +246,33 @@ def test_no_write_is_lost_and_no_member_is_repaired(tmp_path: Path, started: lis
 
     # A deploy. The killed member has answered calls of a command that has changed.
     for process in started:
-        service.restart(process, kill=process in (members[1], clients[0]), program=2)
+        service.restart(process, kill=process in (members[1], clients[0]), program=VERSIONED)
     service.until(lambda: all(each.status()["is_agreed"] for each in members), "the agreement on the program")
     service.all_write()
+
+    # An index and a rewrite, without a version.
+    for program in (INDEXED, REWRITTEN):
+        for process in started:
+            service.restart(process, kill=process is members[program % 3], program=program)
+    state = service.check(service.acknowledged())
+    assert state["in order"] == sorted(state["command"])
+
+    # A real fix without a version. Calls on a process with other code may fail, but each answer holds.
+    tips = []
+    for process in started:
+        service.restart(process, kill=process is members[1], program=FIXED)
+        tips += filter(None, (each.ask("tip") for each in started))
+        service.all_write(("command",))
+    service.differences = service.count_differences()
+    state = service.check(service.acknowledged())
+    assert [tip for tip in tips if tip not in state["tips"]] == []
+    assert {amount for _, amount in tips} == {1, 2}
 
     # A member loses its directory.
     lost = service.leader()
     lost.kill()
     shutil.rmtree(lost.environment["RAFTFAST_DIR"])
-    service.restart(lost, kill=True, program=2)
+    service.restart(lost, kill=True, program=FIXED)
     service.until_all_vote()
     service.check(service.acknowledged())
 

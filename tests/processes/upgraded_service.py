@@ -134,6 +134,9 @@ async def contents() -> dict[str, Any]:
         "job": sorted(done),
         "delayed job": sorted(later),
         "turn": sorted(map(int, turns)),
+        "linked": [label for label, link in state.links.items() if link.back.back is link],
+        "in order": list(state.in_order.keys(limit=10**6)) if hasattr(Ledger, "in_order") else None,
+        "tips": sorted(state.tips.items()),
         "marked": [label for label in state.labels if state.by_label[label].is_marked],
         "marked rows": [label for label in state.labels if state.rows[label].is_marked],
     }
@@ -141,6 +144,16 @@ async def contents() -> dict[str, Any]:
 
 async def mark() -> None:
     await node.state.mark()
+
+
+async def tip() -> list[int] | None:
+    """Returns a label with the answer for it, or None if the call fails."""
+    label = secrets.randbits(50)
+    try:
+        return [label, await node.state.tip(label)]
+    except raftfast.RaftError as error:
+        say("failed", repr(error))
+        return None
 
 
 async def add_equal_amounts() -> list[bool]:
@@ -169,7 +182,7 @@ async def is_lock_free() -> bool:
 
 QUESTIONS = {
     each.__name__: each
-    for each in (status, pause, resume, contents, mark, add_equal_amounts, migrate, abandon_lock, is_lock_free)
+    for each in (status, pause, resume, contents, mark, tip, add_equal_amounts, migrate, abandon_lock, is_lock_free)
 }
 
 
