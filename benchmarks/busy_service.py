@@ -18,9 +18,9 @@ from collections.abc import Collection, Iterator
 
 from cluster import HOST, LOOP, loop_factory
 from fixed_load import MEMBERS, NEW_MEMBER, Measurement, add_member, begin_load, fill_and_age, measure_step
-from fixed_rate_process import LoadedLargeDictMember
-from large_state_process import Order, Setup, order, order_key
 from services import Group
+from workers.fixed_rate_process import LoadedLargeDictMember
+from workers.large_state_process import Order, Setup, order, order_key
 
 CLIENT = NEW_MEMBER + 1
 CONNECTIONS = 64

@@ -12,8 +12,8 @@ import statistics
 import time
 from collections.abc import Iterator
 
-from service_process import Process, Service
 from services import Group
+from workers.service_process import Process, Service
 
 CLIENTS = 3
 """The number of the process that runs the clients."""

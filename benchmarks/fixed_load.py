@@ -1,4 +1,4 @@
-"""Starts and measures a load on the processes of `fixed_rate_process.py`. The parts of `fixed_rate.py` share this."""
+"""Starts and measures a load on `workers/fixed_rate_process.py`. The parts of `fixed_rate.py` share this."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import math
 import time
 from collections.abc import Callable, Sequence
 
-from fixed_rate_process import Outcomes
 from services import Group
+from workers.fixed_rate_process import Outcomes
 
 MEMBERS = range(3)
 NEW_MEMBER = 3

@@ -58,7 +58,9 @@ from fixed_load import (
     measure_step,
     quantile_ms,
 )
-from fixed_rate_process import (
+from services import Group, markdown
+from union_orders import First, Updated, union_order
+from workers.fixed_rate_process import (
     ORDINARY_RECORDS,
     LoadedCounterMember,
     LoadedDictMember,
@@ -72,15 +74,13 @@ from fixed_rate_process import (
     SlowMember,
     UpdatedMember,
 )
-from large_state_process import (
+from workers.large_state_process import (
     Order,
     Setup,
     batches,
     order,
 )
-from service_process import User, user
-from services import Group, markdown
-from union_orders import First, Updated, union_order
+from workers.service_process import User, user
 
 ORDINARY_RATES = (100, 300, 1000, 3000)
 OVERLOAD_RATES = (1000, 1500, 4000, 20_000, 1000)

@@ -27,7 +27,9 @@ from pathlib import Path
 
 import raftfast
 from large_state import FOURTH, MEMBERS, TITLES
-from large_state_process import (
+from raftfast.runtime.snapshots import compaction
+from services import Group, markdown
+from workers.large_state_process import (
     RECORD_BYTES,
     DictMember,
     LargeDictMember,
@@ -38,8 +40,6 @@ from large_state_process import (
     batches,
     memory_mb,
 )
-from raftfast.runtime.snapshots import compaction
-from services import Group, markdown
 
 VALUES = {"short": (30_000, 0), "long": (500, 20_000)}
 """The number of records at scale 1, and the padding of each."""

@@ -32,11 +32,11 @@ import msgspec
 import pydantic
 
 import raftfast
-from large_state_process import batches
 from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.values.encoding import form_of
-from service_process import user
 from services import markdown
+from workers.large_state_process import batches
+from workers.service_process import user
 
 FIELDS = {name: type(value) for name, value in vars(user(0)[1]).items()}
 TAGS = ("card", "cash", "transfer")

@@ -30,12 +30,12 @@ from typing import Any, Self
 from unittest import mock
 
 import picture
-import service_process
 from cluster import HOST, LOOP, loop_factory
 from raftfast import Node, blocking
 from raftfast.cli.node_process import poll, unused_ports
 from raftfast.cli.resp_client import RespClient
-from service_process import Process, User, user
+from workers import service_process
+from workers.service_process import Process, User, user
 
 CALLERS = (1, 64, 1024)
 PATIENCE = 600.0

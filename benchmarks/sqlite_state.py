@@ -17,8 +17,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from time import monotonic
 
-from service_process import Process
 from services import Group, markdown
+from workers.service_process import Process
 
 EXAMPLE = Path(__file__).parents[1] / "examples" / "sqlite_table.py"
 ROWS_PER_COMMAND = 100

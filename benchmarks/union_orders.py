@@ -4,7 +4,7 @@ from typing import Annotated, Literal, get_args
 
 import pydantic
 
-from large_state_process import NoRecord, Status, order_key
+from workers.large_state_process import NoRecord, Status, order_key
 
 
 class BaseOrder(pydantic.BaseModel):

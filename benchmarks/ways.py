@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from builds import median_ratio
 from services import Group, markdown
-from ways_process import SHORT_SWITCH_INTERVAL, THREADS, WaysProcess
+from workers.ways_process import SHORT_SWITCH_INTERVAL, THREADS, WaysProcess
 
 
 class Way(NamedTuple):

@@ -23,8 +23,8 @@ from typing import NamedTuple
 
 import raftfast
 from raftfast import blocking
-from service_process import HOST, SECRET, Process
 from services import Group, markdown
+from workers.service_process import HOST, SECRET, Process
 
 
 class Handler(NamedTuple):

@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 
 import raftfast
 from cluster import Machine
-from large_state_process import (
+from raftfast.node.internals import tables_of
+from workers.large_state_process import (
     RECORD_BYTES,
     DictMember,
     LargeDictMember,
@@ -23,7 +24,6 @@ from large_state_process import (
     batches,
     order_key,
 )
-from raftfast.node.internals import tables_of
 
 COMMAND_SECONDS = 0.0005
 ORDINARY_RECORDS = 10_000

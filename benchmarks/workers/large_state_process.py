@@ -27,7 +27,7 @@ from typing import Any
 
 import raftfast
 from cluster import HOST
-from service_process import Process, User, user
+from workers.service_process import Process, User, user
 
 POLL_SECONDS = 0.003
 BATCH = 10_000

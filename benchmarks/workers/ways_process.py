@@ -21,7 +21,7 @@ import pydantic
 import raftfast
 from cluster import LOOP, SECRET, Machine, loop_factory
 from raftfast import blocking
-from service_process import Process, Service, User, user
+from workers.service_process import Process, Service, User, user
 
 THREADS = 8
 TIMEOUT = 60.0

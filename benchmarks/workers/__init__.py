@@ -1,0 +1,1 @@
+"""The processes that the programs in `benchmarks/` start."""
