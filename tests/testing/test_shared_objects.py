@@ -11,7 +11,7 @@ import pytest
 from raftfast import LargeDict, State, command
 from raftfast.testing import CALM, SimulationFailure
 from raftfast.testing.user_state.reading_back import check_keys
-from raftfast.typed.values.details_reading import DetailReader
+from raftfast.typed.details.reading import DetailReader
 from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium

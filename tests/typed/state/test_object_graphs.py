@@ -12,8 +12,8 @@ import pytest
 
 from object_graphs import ALL, LARGE, PLAIN, USUAL, change, drawn_state, parts_of, picture
 from raftfast import SnapshotError
+from raftfast.typed.details.outlines import outline_of
 from raftfast.typed.state import capture
-from raftfast.typed.values.outlines import outline_of
 from twins import IMPLEMENTATIONS, load_twin
 
 

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from inspect import getattr_static, ismemberdescriptor
 from typing import Any
 
-from raftfast.typed.values.classes import Classes
+from raftfast.typed.details.classes import Classes
+from raftfast.typed.details.outlines import attributes_of
 from raftfast.typed.values.losses import other_attributes, shapes_inside
-from raftfast.typed.values.outlines import attributes_of
 from raftfast.typed.values.records import RecordShape
 from raftfast.typed.values.singles import names_of_class
 

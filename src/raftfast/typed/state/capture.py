@@ -9,20 +9,20 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, cast
 
+from raftfast.typed.details.chains import ChainDescriber
+from raftfast.typed.details.classes import Classes
+from raftfast.typed.details.describing import MAX_NESTING, NO_DATA, Describer
+from raftfast.typed.details.outlines import outline_at, outline_of
+from raftfast.typed.details.reading import DetailReader
+from raftfast.typed.details.sieve import is_left_out, skipping_of
+from raftfast.typed.details.writing import Details
 from raftfast.typed.large_dict.editor import Editor
 from raftfast.typed.large_dict.form import LargeForm, rows_in
 from raftfast.typed.values import codec, walk
-from raftfast.typed.values.chains import ChainDescriber
-from raftfast.typed.values.classes import Classes
 from raftfast.typed.values.compared_texts import compared_parts
-from raftfast.typed.values.describing import MAX_NESTING, NO_DATA, Describer
-from raftfast.typed.values.details import Details
-from raftfast.typed.values.details_reading import DetailReader
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, packed
-from raftfast.typed.values.outlines import outline_at, outline_of
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.shapes import CollectionShape, DictShape, Malformed, OptionalShape, PathKey, Refused
-from raftfast.typed.values.sieve import is_left_out, skipping_of
 from raftfast.typed.values.walk_kinds import Ranges
 from raftfast.version import since
 

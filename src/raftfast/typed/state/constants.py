@@ -11,9 +11,9 @@ from itertools import starmap
 from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any
 
+from raftfast.typed.details.classes import Classes
+from raftfast.typed.details.outlines import alternative_for, part_of
 from raftfast.typed.values import walk
-from raftfast.typed.values.classes import Classes
-from raftfast.typed.values.outlines import alternative_for, part_of
 from raftfast.typed.values.shapes import Shape
 from raftfast.typed.values.walk_kinds import SCALARS, Kind
 

@@ -6,10 +6,10 @@ from collections import defaultdict
 from functools import partial
 from typing import Any
 
+from raftfast.typed.details.describing import Undescribable
+from raftfast.typed.details.outlines import outline_of
 from raftfast.typed.values import codec, walk
-from raftfast.typed.values.describing import Undescribable
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, parsed
-from raftfast.typed.values.outlines import outline_of
 from raftfast.typed.values.pieces import PIECE_BYTES, PieceWriter, codec_of
 from raftfast.typed.values.shapes import ABSENT, Refused, Shape
 from raftfast.typed.values.walk_kinds import Kind

@@ -16,9 +16,9 @@ from functools import cache, partial
 from itertools import starmap
 from typing import Any, TypeAlias
 
+from raftfast.typed.details.outlines import outline_of
 from raftfast.typed.values import walk
 from raftfast.typed.values.hints import MAX_STORED_DEPTH
-from raftfast.typed.values.outlines import outline_of
 from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.shapes import ABSENT, DictLike, JsonShape, PathKey, Refused, Shape
 from raftfast.typed.values.singles import is_plain_value

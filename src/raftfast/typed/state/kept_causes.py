@@ -7,9 +7,9 @@ from collections.abc import Callable, Collection
 from itertools import islice
 from typing import Any
 
+from raftfast.typed.details.outlines import possible
 from raftfast.typed.large_dict.pages import RowPages
 from raftfast.typed.values import walk
-from raftfast.typed.values.outlines import possible
 from raftfast.typed.values.walk_kinds import Kind, Path
 
 from .nesting import is_tree

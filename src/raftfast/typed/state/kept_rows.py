@@ -15,14 +15,14 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, TypeAlias
 
+from raftfast.typed.details.derived import Derived, LiveRecords
+from raftfast.typed.details.outlines import outline_at
+from raftfast.typed.details.sieve import is_left_out
 from raftfast.typed.large_dict.pages import RowPages
 from raftfast.typed.large_dict.references import deep_copy, held_parts, parts_of
 from raftfast.typed.large_dict.row_types import Kept
 from raftfast.typed.values import walk
-from raftfast.typed.values.derived import Derived, LiveRecords
-from raftfast.typed.values.outlines import outline_at
 from raftfast.typed.values.shapes import Refused
-from raftfast.typed.values.sieve import is_left_out
 from raftfast.typed.values.walk_kinds import Kind
 from raftfast.version import since
 

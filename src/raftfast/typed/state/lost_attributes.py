@@ -5,9 +5,9 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterable
 
+from raftfast.typed.details.classes import Classes
+from raftfast.typed.details.describing import BASES
 from raftfast.typed.values.attribute_writes import Way, Write
-from raftfast.typed.values.classes import Classes
-from raftfast.typed.values.describing import BASES
 from raftfast.typed.values.records import RecordShape
 from raftfast.typed.values.undeclared import ClassCode, code_of
 

@@ -12,10 +12,10 @@ from functools import lru_cache
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
+from raftfast.typed.details.classes import Classes
+from raftfast.typed.details.outlines import outline_of
 from raftfast.typed.values import walk
-from raftfast.typed.values.classes import Classes
 from raftfast.typed.values.hints import MAX_STORED_DEPTH
-from raftfast.typed.values.outlines import outline_of
 from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.shapes import DictLike, Refused, Shape, TooLarge
 from raftfast.typed.values.unions import UnionShape

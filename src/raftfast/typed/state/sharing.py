@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
+from raftfast.typed.details.outlines import outline_of, part_of
 from raftfast.typed.large_dict.row_types import Kept
 from raftfast.typed.values import walk
 from raftfast.typed.values.losses import shapes_inside
-from raftfast.typed.values.outlines import outline_of, part_of
 from raftfast.typed.values.shapes import ABSENT, DictLike
 from raftfast.typed.values.walk_kinds import Path
 

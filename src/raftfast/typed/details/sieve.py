@@ -16,14 +16,15 @@ from enum import Enum
 from functools import partial
 from typing import Any
 
-from . import walk
-from .builtin_types import HOOKS, SHAPES
-from .losses import shapes_inside
+from raftfast.typed.values import walk
+from raftfast.typed.values.builtin_types import HOOKS, SHAPES
+from raftfast.typed.values.losses import shapes_inside
+from raftfast.typed.values.pieces import Skipping
+from raftfast.typed.values.records import RecordShape
+from raftfast.typed.values.shapes import CollectionShape, DictShape, JsonShape, Shape
+from raftfast.typed.values.walk_kinds import Kind
+
 from .outlines import outline_of, possible
-from .pieces import Skipping
-from .records import RecordShape
-from .shapes import CollectionShape, DictShape, JsonShape, Shape
-from .walk_kinds import Kind
 
 _REPEATS = 32
 """A swollen part has more than so many parts for each different one."""

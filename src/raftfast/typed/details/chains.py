@@ -11,11 +11,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from . import walk
+from raftfast.typed.values import walk
+from raftfast.typed.values.singles import is_plain_value
+from raftfast.typed.values.walk_kinds import SCALARS, Path
+
 from .classes import Classes
 from .describing import MAX_NESTING, NO_DATA, Describer, Undescribable
-from .singles import is_plain_value
-from .walk_kinds import SCALARS, Path
 
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 

@@ -12,14 +12,15 @@ from enum import Enum
 from typing import Any
 from zlib import crc32
 
+from raftfast.typed.values.compared_texts import without_offsets
+from raftfast.typed.values.library_types import SECRET
+from raftfast.typed.values.records import FIELDS_SET
+from raftfast.typed.values.shapes import DictLike
+from raftfast.typed.values.singles import is_plain_value
+from raftfast.typed.values.walk_kinds import SCALARS
+
 from .classes import Classes
-from .compared_texts import without_offsets
 from .describing import MAX_NESTING, NO_DATA, Describer, base_of
-from .library_types import SECRET
-from .records import FIELDS_SET
-from .shapes import DictLike
-from .singles import is_plain_value
-from .walk_kinds import SCALARS
 
 _CONTENTS = ("name", "bits", "text", "str", "int", "float")
 """The keys of a description that have a single value, and not its class."""

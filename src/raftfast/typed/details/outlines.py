@@ -9,14 +9,12 @@ from functools import partial
 from types import ModuleType
 from typing import Any
 
-from raftfast.version import since
-
-from . import walk
-from .builtin_types import HOOKS, Flags
-from .hints import MAX_STORED_DEPTH
-from .pieces import codec_of
-from .records import EXTRA, FIELDS_SET, FieldRule, RecordShape
-from .shapes import (
+from raftfast.typed.values import walk
+from raftfast.typed.values.builtin_types import HOOKS, Flags
+from raftfast.typed.values.hints import MAX_STORED_DEPTH
+from raftfast.typed.values.pieces import codec_of
+from raftfast.typed.values.records import EXTRA, FIELDS_SET, FieldRule, RecordShape
+from raftfast.typed.values.shapes import (
     ABSENT,
     ChoiceShape,
     CollectionShape,
@@ -32,9 +30,17 @@ from .shapes import (
     TextShape,
     TupleShape,
 )
-from .singles import has_other_room, is_plain_value, looks_mutable, names_of_class, other_slots, was_plain_value
-from .unions import UnionShape
-from .walk_kinds import Kind
+from raftfast.typed.values.singles import (
+    has_other_room,
+    is_plain_value,
+    looks_mutable,
+    names_of_class,
+    other_slots,
+    was_plain_value,
+)
+from raftfast.typed.values.unions import UnionShape
+from raftfast.typed.values.walk_kinds import Kind
+from raftfast.version import since
 
 _SUBCLASSES = {float: (int, bool), int: (bool,)}
 """The further classes that keep their type under a hint."""

@@ -1,4 +1,4 @@
-"""Describes a value as JSON that needs no hint. `details_reading` builds the value again.
+"""Describes a value as JSON that needs no hint. `reading` builds the value again.
 
 A string, number, bool or None describes itself. docs/internals/nodesconf.md lists the other descriptions.
 """
@@ -12,16 +12,17 @@ from functools import lru_cache, partial
 from types import FunctionType
 from typing import Any, NamedTuple, cast
 
-from . import walk
+from raftfast.typed.values import walk
+from raftfast.typed.values.encoding import form_of
+from raftfast.typed.values.library_types import SECRET
+from raftfast.typed.values.losses import other_attributes
+from raftfast.typed.values.records import RecordShape
+from raftfast.typed.values.shapes import ABSENT, DictLike, parsed, shown
+from raftfast.typed.values.singles import is_plain_value
+from raftfast.typed.values.walk_kinds import SCALARS, Path
+
 from .classes import Classes, can_make, name_of
-from .encoding import form_of
-from .library_types import SECRET
-from .losses import other_attributes
 from .outlines import attributes_function, outline_of, part_of, possible
-from .records import RecordShape
-from .shapes import ABSENT, DictLike, parsed, shown
-from .singles import is_plain_value
-from .walk_kinds import SCALARS, Path
 
 BASES: dict[str, Any] = {
     each.__name__: each for each in (dict, list, tuple, set, frozenset, deque, str, int, float, bytes)

@@ -9,16 +9,15 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any
 
+from raftfast.typed.values.builtin_types import HOOKS, SHAPES
+from raftfast.typed.values.encoding import Form, form_of
+from raftfast.typed.values.late_classes import LateClasses
+from raftfast.typed.values.library_types import hook_for
+from raftfast.typed.values.own_code import is_library
+from raftfast.typed.values.records import FieldRule, RecordShape
+from raftfast.typed.values.shapes import Unreadable, shown
+from raftfast.typed.values.singles import is_stored
 from raftfast.version import since
-
-from .builtin_types import HOOKS, SHAPES
-from .encoding import Form, form_of
-from .late_classes import LateClasses
-from .library_types import hook_for
-from .own_code import is_library
-from .records import FieldRule, RecordShape
-from .shapes import Unreadable, shown
-from .singles import is_stored
 
 _LIBRARIES = ("ipaddress", "pydantic", "pydantic_core", "re")
 

@@ -8,7 +8,7 @@ from graphlib import TopologicalSorter
 from operator import itemgetter
 from typing import Any, TypeAlias, final
 
-from .walk_kinds import SCALARS
+from raftfast.typed.values.walk_kinds import SCALARS
 
 Fill: TypeAlias = Callable[[list[Any]], Any]
 """Gives a mutable value exactly these parts, or makes an immutable one of them. Returns the value."""

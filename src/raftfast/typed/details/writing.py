@@ -1,4 +1,4 @@
-"""Collects the *details* of values: all that their text does not say. `details_reading` gives them back.
+"""Collects the *details* of values: all that their text does not say. `reading` gives them back.
 
 A detail is a list of its kind, a path and its data. docs/internals/nodesconf.md lists the kinds.
 """
@@ -11,19 +11,19 @@ from itertools import chain, compress, count, islice, repeat
 from operator import is_not, itemgetter
 from typing import Any, TypeAlias
 
+from raftfast.typed.values import walk
+from raftfast.typed.values.hints import MAX_STORED_DEPTH
+from raftfast.typed.values.pieces import PIECE_BYTES, codec_of
+from raftfast.typed.values.shapes import ABSENT, CollectionShape
+from raftfast.typed.values.walk_kinds import SCALARS, Kind, Path
 from raftfast.version import since
 
-from . import walk
 from .chains import ChainDescriber
 from .checksums import DescribedChecksums, ValueChecksums, checksum
 from .classes import Classes
 from .derived import Constant, Derived
 from .describing import NO_DATA, Describer, Undescribable, attributes_of_subclass, base_of
-from .hints import MAX_STORED_DEPTH
 from .outlines import part_of
-from .pieces import PIECE_BYTES, codec_of
-from .shapes import ABSENT, CollectionShape
-from .walk_kinds import SCALARS, Kind, Path
 
 Detail: TypeAlias = tuple[Any, ...]
 

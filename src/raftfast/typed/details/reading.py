@@ -1,4 +1,4 @@
-"""Gives the `details` back to values that were just read.
+"""Gives the details back to values that were just read.
 
 It imports nothing. Only records in the hints, their subclasses, and the functions of `store_as` run their own code.
 """
@@ -11,19 +11,20 @@ from functools import partial
 from inspect import getattr_static, ismemberdescriptor
 from typing import Any
 
-from . import walk
-from .cached import cached_property
+from raftfast.typed.values import walk
+from raftfast.typed.values.cached import cached_property
+from raftfast.typed.values.encoding import form_of
+from raftfast.typed.values.generics import with_arguments
+from raftfast.typed.values.library_types import SECRET
+from raftfast.typed.values.records import RecordShape
+from raftfast.typed.values.shapes import ABSENT, DictLike, Malformed, Unreadable, shown
+from raftfast.typed.values.walk_kinds import SCALARS, Kind
+
 from .classes import Classes, can_make
 from .describing import BASES, Factory, base_of
-from .encoding import form_of
-from .generics import with_arguments
-from .library_types import SECRET
 from .linking import Linker, Pending, refill, with_content
 from .outlines import attributes_of, outline_of, part_of, possible
 from .record_code import RecordCode
-from .records import RecordShape
-from .shapes import ABSENT, DictLike, Malformed, Unreadable, shown
-from .walk_kinds import SCALARS, Kind
 
 _ORDER = {"value": 0, "class": 0, "same": 1}
 """These kinds replace objects, so they come before all that refer to objects."""

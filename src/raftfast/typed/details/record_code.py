@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from raftfast.typed.values.records import RecordShape, run_or_warn
+from raftfast.typed.values.shapes import ABSENT
+from raftfast.typed.values.walk_kinds import SCALARS
+
 from .classes import Classes
 from .describing import base_of
 from .linking import refill
-from .records import RecordShape, run_or_warn
-from .shapes import ABSENT
-from .walk_kinds import SCALARS
 
 
 class RecordCode:

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
-from . import walk
+from raftfast.typed.values import walk
+from raftfast.typed.values.hints import MAX_STORED_DEPTH
+from raftfast.typed.values.pieces import codec_of
+from raftfast.typed.values.shapes import ABSENT, Refused
+from raftfast.typed.values.walk_kinds import SCALARS, Path, is_same
+
 from .chains import ChainDescriber
 from .classes import Classes
 from .describing import NO_DATA, Describer
-from .hints import MAX_STORED_DEPTH
-from .pieces import codec_of
-from .shapes import ABSENT, Refused
-from .walk_kinds import SCALARS, Path, is_same
 
 Attributes: TypeAlias = dict[tuple[Path, str], Any]
 """The descriptions of attributes, by the path of their record and their name."""
