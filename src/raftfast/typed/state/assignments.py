@@ -65,7 +65,8 @@ class Assignments:
         """Whether the level of the running command is at least `since.ASSIGNED_DETAILS`."""
 
     def _can_assign(self, outline: walk.Outline, value: Any, fields: dict[str, Any]) -> bool:
-        return outline not in self._unwalked and self._is_usual(outline, value, fields)
+        is_walkable = outline not in self._unwalked or is_tree(outline.shape, value)
+        return is_walkable and self._is_usual(outline, value, fields)
 
     def assigned(self, name: str, value: Any, fields: dict[str, Any], executor: dispatch.Executor) -> Any:
         """Returns the new value of a field in the command that `executor` applies. Raises Refused."""
@@ -124,6 +125,8 @@ class Assignments:
 
     def _end_move(self, name: str, fields: dict[str, Any]) -> None:
         """After `self.old = self.now; self.now = []`, `old` has the original, whose parts an index may share."""
+        if not self.originals:
+            return
         self.originals.pop(name, None)
         self._texts.pop(name, None)
         other = next((other for other, original in self.originals.items() if original is fields[name]), None)

@@ -55,6 +55,8 @@ def loses_nothing(shape: Shape, value: Any, *, may_split: bool = False) -> bool:
     is_mutable = found.visit(outline_of(shape), (), value)
     if found.attributes or (found.shared and not may_split):
         return False
+    if not (found.odd or found.keyed):
+        return True
     if is_mutable:
         return not found.keyed and all(type(odd) is defaultdict or has_enum(each.shape) for _, each, odd in found.odd)
     # An immutable value gets the types of its hint, unless it has a subclass of a record, or keys with attributes.
