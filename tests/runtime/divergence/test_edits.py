@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -181,6 +182,32 @@ async def test_worker_with_a_fix_takes_over_the_only_voter(release, tmp_path) ->
         await until(lambda: worker.is_member and worker.ready and not edited(worker))
         await worker.state.note("late", None)
         assert await read(worker) == {"first": "text", "late": ""}
+
+
+@pytest.mark.parametrize("name", ["rewrite", "upper"])
+async def test_old_client_answers_no_call_that_the_only_voter_has_replayed_otherwise(release, tmp_path, name) -> None:
+    first = release("first")
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=first())
+        await client.state.note("second", "text")
+        (old,) = made.members
+        engine, watch = run_of(old).engine, run_of(old)._code_watch
+        end = watch.end
+        calls = []
+
+        def end_and_take_call() -> Any:
+            yield from end()
+            last = engine.member.raft.last_applied
+            calls.append(asyncio.ensure_future(client.state.note("late", "text")))
+            while engine.member.raft.last_applied == last:
+                yield
+
+        watch.end = end_and_take_call
+        node = await update(made, 0, release(name))
+        with pytest.raises(UnknownOutcome) if name == "upper" else nullcontext():
+            await calls[0]
+        assert (await read(node))["late"] == ("TEXT" if name == "upper" else "text")
 
 
 async def test_method_of_before_is_no_other_code_even_after_a_rollback(release, tmp_path, monkeypatch) -> None:

@@ -75,6 +75,7 @@ class Edits:
         if self._code.source:
             self._code.on_change = self._on_change
             member.doubt.has_seen_difference = lambda: self._code.difference() is not None
+            member.doubt.on_missed_edit = self._on_missed_edit
             self._on_change(False)
 
     def basis(self) -> Basis:
@@ -98,6 +99,12 @@ class Edits:
             self._set_hooks(is_on=True)  # after a restore, the session table is still the old one
             self._update_start()
             self._later(0.0, self._poll)
+
+    def _on_missed_edit(self) -> None:
+        """If all voters have restarted with an edit, they have replayed the last calls with it, before the switch."""
+        if self._code.exists():
+            self._own.add(self._member.raft.last_applied + 1)
+            self._on_change(False)
 
     def _set_hooks(self, *, is_on: bool) -> None:
         member = self._member

@@ -20,8 +20,7 @@ class Unconfirmed:
         self._code = code
         self.is_recording = False
         """Whether the last confirmation does not count yet, because a crash would undo it."""
-        self.checked_until = member.doubt.confirmed_at
-        """Up to this index, only the state was compared, so the answers in the session table may be wrong."""
+        member.doubt.checked_until = member.doubt.confirmed_at
         self.has_differed = False
         """Whether this process's code has given another answer or state than the code in force."""
         self._wrong: object = None
@@ -65,7 +64,8 @@ class Unconfirmed:
         first, last = self._member.sessions.unconfirmed
         self._wrong = None
         if first:
-            self.checked_until = max(self.checked_until, min(last, index)) if first <= index else self.checked_until
+            if first <= index:
+                self._member.doubt.checked_until = max(self._member.doubt.checked_until, min(last, index))
             first = max(first, index + 1)
             has_ended = may_end and (last <= index or first == last > self._member.raft.last_applied)
             self._member.sessions.unconfirmed = (0, 0) if has_ended else (first, max(first, last))

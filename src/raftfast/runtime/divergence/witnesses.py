@@ -32,6 +32,7 @@ _UNKNOWN = b"?"
 _AGREED, _OTHER = b"agreed", b"other"
 
 _OTHER_CODE = "this process runs other code for a command than most voters"
+_OTHER_STATE = "has got another state"
 
 
 class _Question(NamedTuple):
@@ -105,8 +106,11 @@ class Witnesses:
     def poll(self, now: float) -> None:
         """Asks again, and gives up. Call it often while answers are held."""
         config = self._member.config
-        self._end(lambda held: held.index > self._own.checked_until and self._is_still_right(held), None)
+        checked_until = self._member.doubt.checked_until
+        self._end(lambda held: held.index > checked_until and self._is_still_right(held), None)
         self._end(lambda held: now > held.since + config.proposal_timeout, "no voter has confirmed its answer in time")
+        if self._own.has_differed:  # a repair has replaced the state that a comparison could have confirmed
+            self._end(lambda held: held.needs_state and held.sessions is not self._member.sessions, _OTHER_STATE)
         late = [held for held in self._held if now > held.since + config.heartbeat_interval]
         if late and now > self._asked_all_at + config.heartbeat_interval:
             self._asked_all_at = now
@@ -123,7 +127,7 @@ class Witnesses:
         self._end(lambda held: (held.needs_state or not has_witness) and self._is_still_right(held), None)
 
     def on_overruled(self) -> None:
-        self._end(lambda held: held.needs_state, "has got another state")
+        self._end(lambda held: held.needs_state, _OTHER_STATE)
 
     def _end(self, is_chosen: Callable[[HeldAnswer], bool], trouble: str | None) -> None:
         member = self._member
@@ -204,7 +208,7 @@ class Witnesses:
         lines: dict[int, list[bytes]] = {}
         for (link, question), since in list(self._waiting.items()):
             is_applied = question.at <= member.raft.last_applied and not member.installing
-            if is_applied and question.at > own.checked_until and own.is_right_at(question.at):
+            if is_applied and question.at > member.doubt.checked_until and own.is_right_at(question.at):
                 lines.setdefault(link, []).append(b" ".join((question.key, self._stored_outcome(question), program)))
             elif since > long_ago and not is_applied:
                 continue
