@@ -9,9 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from real_cluster import PATIENCE
+from service_process import Process
 
 from raftfast.cli.node_process import HOST, poll, unused_ports
-from service_process import Process
 
 SCRIPT = Path(__file__).with_name("ledger_service.py")
 RESERVE = 4 << 20

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 from real_cluster import PATIENCE
+from service_process import Process
 
 from raftfast.cli.node_process import HOST, poll, unused_ports
-from service_process import Process
 
 SCRIPT = Path(__file__).with_name("shop_service.py")
 RECORDS = int(os.environ.get("LARGE_RECORDS", "20000"))
