@@ -77,14 +77,16 @@ async def test_client_with_another_order_loads_the_state_only_for_a_wrong_value(
         await until(lambda: counted([client], "states_repaired") and client.state.counts["a"] == 1)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_order_that_changes_without_a_command_is_repaired() -> None:
     async with Cluster(3, state=Words) as cluster:
         nodes = cluster.nodes
         await nodes[0].state.touch()
         await nodes[0].state.touch("last")
-        before = counted(nodes, "states_compared")
-        await until(lambda: counted(nodes, "states_compared") > before + 6)
+        applied = None
+        while applied != (applied := nodes[0]._member().raft.last_applied):  # a new cluster writes entries of its own
+            goal = counted(nodes, "states_compared") + 80
+            await until(lambda goal=goal: counted(nodes, "states_compared") > goal)
         wrong = next(node for node in nodes if not node.is_leader)
         wrong.state.counts["touched"] = wrong.state.counts.pop("touched")
         await until(lambda: list(wrong.state.counts) == ["touched", "last"])
