@@ -18,7 +18,10 @@ cdef int run_code(_Node node, object record, list values, int depth) except -1:
             del saved[count:]
             kept.append((at, field.node.shape.keep(value, depth)))
     try:
-        node.derive(record, named)
+        if node.derives_by_init:
+            PyObject_Call(node.cls.__init__, (record,), named)
+        else:
+            node.derive(record, named)
     except (MemoryError, RecursionError):
         raise
     except Exception as error:
