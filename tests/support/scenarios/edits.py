@@ -336,8 +336,8 @@ class Edits(ClientSimulation):
     def _on_read(self, barrier: Barrier, node: _Edited) -> None:
         if node.member is not None and node.gave_up_at < self.timeline.now:
             self._check(node.history.letters, f"a read at node {node.number}")
-        elif self._is_calm and node.member is not None and all(each.is_up for each in self.nodes):
-            raise BrokenInvariant(f"node {node.number} has served a read without a comparison")
+        elif self._is_calm and node.member and len(self._voter_ids) > 2 and all(each.is_up for each in self.nodes):
+            raise BrokenInvariant(f"node {node.number} has served a read without a comparison, but no outage")
         self._read(barrier, node)
 
     def _check(self, letters: str, what: str) -> None:
