@@ -210,6 +210,27 @@ async def test_old_client_answers_no_call_that_the_only_voter_has_replayed_other
         assert (await read(node))["late"] == ("TEXT" if name == "upper" else "text")
 
 
+async def test_client_of_an_edited_member_checks_its_answers(release, tmp_path, monkeypatch) -> None:
+    """With two voters, the other one may restart with the edit at any time, and then nobody has the client's code."""
+    first, upper = release("first"), release("upper")
+    async with site(tmp_path, 2, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        edited_node = await update(made, 0, upper)
+        monkeypatch.setattr(run_of(made.members[1]).engine.driver.feeds, "_refusal", lambda poll: "it is full")
+        client = await made.client(state=first())
+        assert made.member_of(client) is edited_node
+        assert await client.state.count() == 1
+        await made.members[1].close()
+        call = asyncio.ensure_future(client.state.note("late", "text"))
+        with monkeypatch.context() as patch:
+            patch.setattr("raftfast.typed.code_in_force.CodeTable.put", lambda self: None)  # the call comes first
+            start = asyncio.ensure_future(made.server(1, state=upper()))
+            await until(lambda: call.done() or client._member().proposals.pending.held_answers)
+        with pytest.raises(UnknownOutcome):
+            await call
+        assert (await read(await start))["late"] == "TEXT"
+
+
 async def test_method_of_before_is_no_other_code_even_after_a_rollback(release, tmp_path, monkeypatch) -> None:
     first, second = release("first"), release("upper", BEFORE, 2)
     async with site(tmp_path, each=lambda: {"state": first()}, settings={"agreement_delay": float("inf")}) as made:

@@ -66,10 +66,10 @@ class Doubt:
         """Up to this index, the state has come from other commands than the present ones."""
         self.confirmed_at = 0
         """Up to this index, a replay gives a state that a comparison has confirmed (PROTOCOL 14.4)."""
-        self.checked_until = 0
-        """Up to this index, only the state was compared, so the answers in the session table may be wrong."""
-        self.on_missed_edit: Callable[[], None] = lambda: None
-        """Is called on a client whose member may have applied its open calls with other code than that in force."""
+        self.edited_until: Callable[[], int] = int
+        """Returns a member's `FeedOffer.edited_until`."""
+        self.on_edited_until: Callable[[int], None] = lambda index: None
+        """Takes that on a client."""
         self.has_seen_difference: Callable[[], bool] = bool
         """Returns whether the log says that an edit has changed what a command does."""
         self.start_waits_for = ""

@@ -7,6 +7,7 @@ and whose code is in force, has none of these hooks.
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable
 from functools import partial
 
@@ -75,7 +76,8 @@ class Edits:
         if self._code.source:
             self._code.on_change = self._on_change
             member.doubt.has_seen_difference = lambda: self._code.difference() is not None
-            member.doubt.on_missed_edit = self._on_missed_edit
+            member.doubt.edited_until = lambda: self._own.checked_until if self._own.will_vouch else sys.maxsize
+            member.doubt.on_edited_until = self._on_edited_until
             self._on_change(False)
 
     def basis(self) -> Basis:
@@ -100,10 +102,9 @@ class Edits:
             self._update_start()
             self._later(0.0, self._poll)
 
-    def _on_missed_edit(self) -> None:
-        """If all voters have restarted with an edit, they have replayed the last calls with it, before the switch."""
-        if self._code.exists():
-            self._own.add(self._member.raft.last_applied + 1)
+    def _on_edited_until(self, index: int) -> None:
+        if index != self._own.edited_until:
+            self._own.edited_until = index
             self._on_change(False)
 
     def _set_hooks(self, *, is_on: bool) -> None:

@@ -20,7 +20,12 @@ class Unconfirmed:
         self._code = code
         self.is_recording = False
         """Whether the last confirmation does not count yet, because a crash would undo it."""
-        member.doubt.checked_until = member.doubt.confirmed_at
+        self.checked_until = member.doubt.confirmed_at
+        """Up to this index, only the state was compared, so the answers in the session table may be wrong."""
+        self.edited_until = 0
+        """Up to this index, a client counts as having other code, because its member does. Perhaps no voter is left
+        that gives those calls the meaning in force.
+        """
         self.has_differed = False
         """Whether this process's code has given another answer or state than the code in force."""
         self._wrong: object = None
@@ -33,7 +38,7 @@ class Unconfirmed:
 
     @property
     def is_in_force(self) -> bool:
-        return not self._code.other_commands()
+        return not self._code.other_commands() and self.edited_until <= self._member.raft.last_applied
 
     @property
     def will_vouch(self) -> bool:
@@ -51,7 +56,8 @@ class Unconfirmed:
 
     def on_commands(self, index: int, commands: Sequence[bytes]) -> None:
         """Is `Applier.on_commands`."""
-        if self._code.has_other_calls(commands):
+        code = self._code
+        if code.has_other_calls(commands) or (index <= self.edited_until and any(map(code.may_have_calls, commands))):
             self.add(index)
 
     def add(self, index: int) -> None:
@@ -64,8 +70,7 @@ class Unconfirmed:
         first, last = self._member.sessions.unconfirmed
         self._wrong = None
         if first:
-            if first <= index:
-                self._member.doubt.checked_until = max(self._member.doubt.checked_until, min(last, index))
+            self.checked_until = max(self.checked_until, min(last, index)) if first <= index else self.checked_until
             first = max(first, index + 1)
             has_ended = may_end and (last <= index or first == last > self._member.raft.last_applied)
             self._member.sessions.unconfirmed = (0, 0) if has_ended else (first, max(first, last))

@@ -106,8 +106,7 @@ class Witnesses:
     def poll(self, now: float) -> None:
         """Asks again, and gives up. Call it often while answers are held."""
         config = self._member.config
-        checked_until = self._member.doubt.checked_until
-        self._end(lambda held: held.index > checked_until and self._is_still_right(held), None)
+        self._end(lambda held: held.index > self._own.checked_until and self._is_still_right(held), None)
         self._end(lambda held: now > held.since + config.proposal_timeout, "no voter has confirmed its answer in time")
         if self._own.has_differed:  # a repair has replaced the state that a comparison could have confirmed
             self._end(lambda held: held.needs_state and held.sessions is not self._member.sessions, _OTHER_STATE)
@@ -208,7 +207,7 @@ class Witnesses:
         lines: dict[int, list[bytes]] = {}
         for (link, question), since in list(self._waiting.items()):
             is_applied = question.at <= member.raft.last_applied and not member.installing
-            if is_applied and question.at > member.doubt.checked_until and own.is_right_at(question.at):
+            if is_applied and question.at > own.checked_until and own.is_right_at(question.at):
                 lines.setdefault(link, []).append(b" ".join((question.key, self._stored_outcome(question), program)))
             elif since > long_ago and not is_applied:
                 continue
