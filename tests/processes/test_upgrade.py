@@ -65,8 +65,9 @@ class Ledger(raftfast.State, version=2):  # since 2
         self.by_label[label] = entry  # until 3
         self.by_label.update({label: entry})  # since 4
         self.rows[label] = entry
-        link = self.links[label] = Link(label)
-        link.back = Link(-label, link)
+        if label % 10 == 0:
+            link = self.links[label] = Link(label)
+            link.back = Link(-label, link)
 
     @raftfast.command
     def tip(self, label: int) -> int:
@@ -199,7 +200,7 @@ class Service:
             assert not any(process.ask("add_equal_amounts"))
             process.ask("resume")
         assert self.count_differences() - self.differences == Counter()
-        assert state["linked"] == state["command"]
+        assert state["linked"] == [label for label in state["command"] if label % 10 == 0]
         return state
 
     def count_differences(self) -> Counter[Path]:

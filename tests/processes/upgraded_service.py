@@ -23,7 +23,7 @@ from program import Ledger
 import raftfast
 from raftfast.node import divergence
 
-divergence.PACE = divergence.PACE._replace(factor=20, hurried_factor=20)  # or a comparison can be minutes away
+divergence.PACE = divergence.PACE._replace(factor=5, hurried_factor=5)  # or a comparison can be minutes away
 
 DAY = timedelta(days=1)
 LIFE = secrets.randbits(30) * 10**6
