@@ -196,6 +196,23 @@ def test_computed_and_declared_attributes_pass() -> None:
     write(Cart, cart)
 
 
+def test_attribute_with_its_literal_first_value_needs_no_check_and_others_stay_refused() -> None:
+    @dataclass
+    class Page:
+        path: str = "/"
+
+        def __post_init__(self) -> None:
+            self.visits = 0
+            self.notes = []
+
+    write(Page, Page())
+    for twin in IMPLEMENTATIONS:
+        assert Form(Page, twin=load_twin(twin, "codec")).call_codec.encode(Page("/other"), 100)
+    assert_refused(Page, changed(Page(), visits=1), "its attribute visits")
+    assert_refused(Page, changed(Page(), notes=["a"]), "its attribute notes")
+    assert_refused(Page, changed(Page(), other=0), "its attribute other")
+
+
 def test_usual_values_need_no_check() -> None:
     @dataclass
     class Sum:

@@ -80,6 +80,13 @@ class ClassCode:
         """Returns whether the source shows where a constructor sets an attribute."""
         return any(method in self._constructors for method, _ in self._writes.get(name, ()))
 
+    def begins_with_literal(self, name: str) -> bool:
+        """Returns whether the constructors set an attribute only once, to a constant, `[]` or `{}`."""
+        match [write for method, write in self._writes.get(name, ()) if method in self._constructors]:
+            case [Write(way=Way.ASSIGN, expression=ast.Constant() | ast.List(elts=[]) | ast.Dict(keys=[]))]:
+                return True
+        return False
+
     def _sources(self, name: str) -> set[str]:
         """Returns the attributes and arguments from which a constructor computes an attribute, or a lazy method."""
         found: set[str] = set()
