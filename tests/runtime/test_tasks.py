@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import ast
 import asyncio
 import logging
-import re
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -23,12 +23,18 @@ def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tasks, "_RESTART_PAUSE", 0.0)
 
 
+def creates_a_task(source: str) -> bool:
+    called = (node.func for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call))
+    return any(getattr(each, "attr", getattr(each, "id", "")) in ("create_task", "ensure_future") for each in called)
+
+
+@pytest.mark.medium
 def test_library_creates_its_tasks_in_one_place() -> None:
     package = Path(raftfast.__file__).parent
     files = [
         path for folder in ("node", "runtime", "typed", "valkey/server") for path in (package / folder).rglob("*.py")
     ]
-    creating = {path.name for path in files if re.search(r"(create_task|ensure_future)\(", path.read_text("utf-8"))}
+    creating = {path.name for path in files if creates_a_task(path.read_text("utf-8"))}
     assert creating == {"tasks.py"}
 
 

@@ -12,6 +12,7 @@ from raftfast.errors import RaftError
 from raftfast.runtime.command_context import detached_context
 from raftfast.runtime.divergence.digests import hash_of
 from raftfast.runtime.divergence.interfaces import CodeInForce
+from raftfast.runtime.tasks import start_task
 from raftfast.version import since
 
 from .containers.tables.tables import Write
@@ -116,4 +117,4 @@ class CodeTable(CodeInForce):
 
         loop = asyncio.get_running_loop()
         if key not in self._writes or self._writes[key].done() or self._writes[key].get_loop() is not loop:
-            self._writes[key] = loop.create_task(write(), context=detached_context())
+            self._writes[key] = start_task(write(), loop, context=detached_context())
