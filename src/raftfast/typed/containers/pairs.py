@@ -14,7 +14,7 @@ from typing import Any
 from raftfast.typed.values.builtin_types import SHAPES
 from raftfast.typed.values.encoding import parsed
 from raftfast.typed.values.fitting import Listed
-from raftfast.typed.values.losses import shapes_inside
+from raftfast.typed.values.inner_shapes import shapes_inside
 from raftfast.typed.values.shapes import (
     ChoiceShape,
     CollectionShape,

@@ -18,7 +18,7 @@ from typing import Any
 
 from raftfast.typed.values import walk
 from raftfast.typed.values.builtin_types import HOOKS, SHAPES
-from raftfast.typed.values.losses import shapes_inside
+from raftfast.typed.values.inner_shapes import shapes_inside
 from raftfast.typed.values.pieces import Skipping
 from raftfast.typed.values.records import RecordShape
 from raftfast.typed.values.shapes import CollectionShape, DictShape, JsonShape, Shape

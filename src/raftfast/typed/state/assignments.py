@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 from raftfast.typed.details.outlines import alternative_for, outline_at, part_of
 from raftfast.typed.values import walk
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form
-from raftfast.typed.values.losses import shapes_inside
+from raftfast.typed.values.inner_shapes import shapes_inside
 from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.shapes import ABSENT, DictLike, Refused
 from raftfast.typed.values.singles import is_plain_value

@@ -8,7 +8,8 @@ from typing import Any
 
 from raftfast.typed.details.classes import Classes
 from raftfast.typed.details.outlines import attributes_of
-from raftfast.typed.values.losses import other_attributes, shapes_inside
+from raftfast.typed.values.inner_shapes import shapes_inside
+from raftfast.typed.values.losses import other_attributes
 from raftfast.typed.values.records import RecordShape
 from raftfast.typed.values.singles import names_of_class
 

@@ -13,7 +13,7 @@ from typing import Any
 from raftfast.typed.details.outlines import outline_of, part_of
 from raftfast.typed.large_dict.row_types import Kept
 from raftfast.typed.values import walk
-from raftfast.typed.values.losses import shapes_inside
+from raftfast.typed.values.inner_shapes import shapes_inside
 from raftfast.typed.values.shapes import ABSENT, DictLike
 from raftfast.typed.values.walk_kinds import Path
 

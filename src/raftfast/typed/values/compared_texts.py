@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 from zlib import crc32
 
 from . import codec
-from .losses import shapes_inside
+from .inner_shapes import shapes_inside
 from .pieces import PIECE_BYTES, Part, finished
 from .records import RecordShape
 from .shapes import CollectionShape, ConvertedShape, DictShape, JsonShape, OptionalShape, Shape, TupleShape, parsed

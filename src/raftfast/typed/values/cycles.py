@@ -17,7 +17,7 @@ from inspect import ismemberdescriptor
 from pathlib import PurePath
 from uuid import UUID
 
-from .losses import shapes_inside
+from .inner_shapes import shapes_inside
 from .records import RecordShape, is_frozen_with_dict
 
 LASTING = (Enum, UUID, PurePath)

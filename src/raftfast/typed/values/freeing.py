@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from .hints import MAX_STORED_DEPTH
-from .losses import shapes_inside
+from .inner_shapes import shapes_inside
 from .records import RecordShape
 from .shapes import CollectionShape, DictShape, JsonShape, OptionalShape, Shape, TupleShape
 from .unions import UnionShape

@@ -10,7 +10,7 @@ from types import GenericAlias
 from typing import Any, get_args
 
 from .builtin_types import Hook, HookShape
-from .losses import shapes_inside
+from .inner_shapes import shapes_inside
 from .records import RecordShape
 from .shapes import CollectionShape, DictShape, OptionalShape, Shape, TupleShape
 

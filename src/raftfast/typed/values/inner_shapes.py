@@ -1,0 +1,37 @@
+"""Lists the shapes inside a shape."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from .records import RecordShape
+from .shapes import CollectionShape, ConvertedShape, DictShape, OptionalShape, Shape, TupleShape
+from .unions import UnionShape
+
+
+def shapes_inside(shape: Shape) -> set[Shape]:
+    """Returns the shapes of all that a value may contain, at any depth."""
+    found: set[Shape] = set()
+    left = [shape]
+    while left:
+        new = set(_inner_shapes(left.pop())) - found
+        found |= new
+        left += new
+    return found
+
+
+def _inner_shapes(shape: Shape) -> Iterable[Shape]:
+    match shape:
+        case RecordShape():
+            return [field.shape for field in shape.fields.values()]
+        case OptionalShape() | ConvertedShape():
+            return [shape.inner]
+        case UnionShape():
+            return shape.alternatives.values()
+        case CollectionShape():
+            return [shape.item]
+        case TupleShape():
+            return shape.items
+        case DictShape():
+            return [shape.key, shape.item]
+    return ()
