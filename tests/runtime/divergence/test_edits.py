@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from client_cluster import Site, site, until
+from node_cluster import ELECTIONS
 from raftfast import CommandFailed, Node, Rejected, UnknownOutcome, cli
 from raftfast.node.internals import run_of
 from raftfast.typed.router import CODE
@@ -229,6 +230,25 @@ async def test_client_of_an_edited_member_checks_its_answers(release, tmp_path, 
         with pytest.raises(UnknownOutcome):
             await call
         assert (await read(await start))["late"] == "TEXT"
+
+
+async def test_last_old_voter_returns_with_its_state_after_many_calls(release, tmp_path) -> None:
+    first, upper = release("first"), release("upper")
+    settings = {"node_timeout": ELECTIONS, "trim_keep": 1, "trim_keep_time": 0.01}
+    async with site(tmp_path, each=lambda: {"state": first()}, settings=settings) as made:
+        await begin(made)
+        node, old = await update(made, 0, upper), made.members[2]
+        await old.state.note("second", "text")
+        await until(lambda: repairs(made) and node.ready and node._member().doubt.has_seen_difference())
+        await made.members[1].close()
+        await old.state.note("last", "text")
+        old_id = old.node_id
+        await old.abort()
+        start = asyncio.ensure_future(made.server(1, state=upper()))
+        while not node._member().state.nodes[old_id].failed or await node.counter("calls").add(1) < 100:
+            await asyncio.sleep(0.001)
+        await made.server(2, state=first())
+        assert (await read(await start))["last"] == "text"
 
 
 async def test_method_of_before_is_no_other_code_even_after_a_rollback(release, tmp_path, monkeypatch) -> None:

@@ -78,6 +78,7 @@ class Edits:
             member.doubt.has_seen_difference = lambda: self._code.difference() is not None
             member.doubt.edited_until = lambda: self._own.checked_until if self._own.will_vouch else sys.maxsize
             member.doubt.on_edited_until = self._on_edited_until
+            member.raft.first_kept = self._first_kept
             self._on_change(False)
 
     def basis(self) -> Basis:
@@ -101,6 +102,11 @@ class Edits:
             self._set_hooks(is_on=True)  # after a restore, the session table is still the old one
             self._update_start()
             self._later(0.0, self._poll)
+
+    def _first_kept(self) -> int:
+        """An absent voter may have the only right state. It must catch up by entries: a snapshot would replace that."""
+        first = self._own.first
+        return first if first and self._code.difference() is not None else 0
 
     def _on_edited_until(self, index: int) -> None:
         if index != self._own.edited_until:
