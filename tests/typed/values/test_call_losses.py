@@ -213,6 +213,36 @@ def test_attribute_with_its_literal_first_value_needs_no_check_and_others_stay_r
     assert_refused(Page, changed(Page(), other=0), "its attribute other")
 
 
+def load_weights(record: Any) -> None:
+    record.weights = Vector()
+    record.layers.append(Vector())
+
+
+def test_literal_first_value_that_another_function_replaces_is_not_compared() -> None:
+    @dataclass
+    class Network:
+        def __post_init__(self) -> None:
+            self.weights = None
+            self.layers = []
+            load_weights(self)
+
+    for _ in range(2):
+        write(Network, Network())
+
+
+def test_attribute_behind_a_descriptor_with_a_default_is_refused() -> None:
+    class Default:
+        def __get__(self, record: Any, kind: type) -> int:
+            return 0
+
+    @dataclass
+    class Ticket:
+        title: str = "a"
+        priority = Default()
+
+    assert_refused(Ticket, changed(Ticket(), priority=1), "its attribute priority")
+
+
 def test_usual_values_need_no_check() -> None:
     @dataclass
     class Sum:
