@@ -343,6 +343,7 @@ class Edits(ClientSimulation):
     def _check(self, letters: str, what: str) -> None:
         if self.told.startswith(letters):
             return
+        self._look_at_voters()  # one may have been marked as failed just now
         if not letters.startswith(self.told):
             self.excuse_or_fail(f"{what} shows the history {letters}, but callers were told {self.told}")
         # After a switch, the former code counts too, until a voter with the new one has the right state.
@@ -352,8 +353,11 @@ class Edits(ClientSimulation):
         self.told = letters
 
     def _watch_voters(self) -> None:
-        """Looks for the one case in which a call may be lost, which begins with the loss of a voter."""
         self.timeline.at(self.timeline.now + self._timeout / 20, self._watch_voters)
+        self._look_at_voters()
+
+    def _look_at_voters(self) -> None:
+        """Looks for the one case in which a call may be lost, which begins with the loss of a voter."""
         if (leader := self.leader()) is not None:
             former, self._voter_ids = self._voter_ids, frozenset(leader.member.raft.voters)
             is_caught = leader.code.difference() is not None
