@@ -50,7 +50,7 @@ Job = Callable[[], object]
 class Kind(NamedTuple):
     hint: Any
     make: Callable[[int], object]
-    earlier: "Kind | None" = None
+    earlier: Kind | None = None
     """The kind as an earlier release had it. That release has written what this one reads."""
 
 
@@ -148,7 +148,9 @@ def conversions_for(kind: Kind, count: int, *, is_checked: bool) -> list[Job]:
         return list(map(parse, texts))
 
     def write() -> list[object]:
-        return list(map(operator.eq, map(parse, map(str, values)), values) if is_checked else map(str, values))
+        return list(
+            map(operator.eq, map(parse, map(str, values)), values, strict=False) if is_checked else map(str, values)
+        )
 
     return [write, read, write, read, read, lambda: (read(), write())]
 
@@ -214,7 +216,7 @@ def table(rounds: int, count: int = 1000) -> Iterator[list[str]]:
         rows.append([title, *(multiple(*item) for item in jobs_for(kind, count).items())])
         if title in CONVERTED:
             jobs = conversions_for(kind, count, is_checked=CONVERTED[title])
-            rows.append(["of that, its own conversion", *map(multiple, plain, jobs)])
+            rows.append(["of that, its own conversion", *map(multiple, plain, jobs, strict=False)])
     yield ["record", *plain]
     yield ["**plain dataclass**", *(f"{1e6 * median(times) / count:.2f} µs" for times in plain_times.values())]
     yield from rows

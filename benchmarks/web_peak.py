@@ -116,7 +116,7 @@ class Connections:
             if status in (200, 503):  # other answers have a body
                 self._idle.append((reader, writer))
                 writer = None
-        except (OSError, EOFError):
+        except OSError, EOFError:
             status = 0
         finally:
             if writer is not None:

@@ -1,10 +1,10 @@
 # An image of examples/web_service.py. Run in the root of the repository: docker build -f deploy/Dockerfile -t app .
-FROM python:3.13-slim AS build
+FROM python:3.15-slim AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
 COPY . /src
 RUN pip wheel --wheel-dir /wheels "/src[cli,metrics]" fastapi uvicorn
 
-FROM python:3.13-slim
+FROM python:3.15-slim
 RUN --mount=type=bind,from=build,source=/wheels,target=/wheels pip install --no-cache-dir /wheels/*.whl
 RUN useradd --uid 1000 app && install --directory --owner app /data
 COPY examples/web_service.py /app/

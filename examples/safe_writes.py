@@ -41,7 +41,7 @@ async def buy(node: raftfast.Node[Tickets], request_id: str) -> int:
     for pause in RETRY_PAUSES:
         try:
             return await node.state.sell(request_id)
-        except (raftfast.Dropped, raftfast.UnknownOutcome):
+        except raftfast.Dropped, raftfast.UnknownOutcome:
             await asyncio.sleep(pause)
     return await node.state.sell(request_id)
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import itertools
 import random
-import sys
 import traceback
 import tracemalloc
 from types import ModuleType
@@ -430,52 +428,6 @@ def test_callback_for_new_commands_can_take_them_immediately(batch: ModuleType) 
     intake.serve(Waiter, intake.take_batches)
     intake.submit(b"x")
     assert [made.count for made in intake.take_batches()] == [1]
-
-
-class Submitter:
-    """An object in a reference cycle, which submits a command when the garbage collector frees it."""
-
-    def __init__(self, intake: Any, left: int) -> None:
-        self.intake, self.left, self.cycle = intake, left, self
-
-    def __del__(self) -> None:
-        self.intake.submit(b"late", Waiter())
-        if self.left:
-            Submitter(self.intake, self.left - 1)
-
-
-@pytest.mark.skipif("c" not in IMPLEMENTATIONS, reason="RAFTFAST_PURE_TESTS: Python's own code has no such promise")
-def test_finalizer_can_submit_a_command_while_others_are_added() -> None:
-    """Creating an object can start the collector. Each future must still get the answer of its own command."""
-    batch = load_twin("c", "batch")
-    thresholds = gc.get_threshold()
-    gc.collect()
-    gc.disable()
-    late = 0
-    try:
-        for _ in range(20):
-            intake = intake_of(batch, 1000, 1 << 20, 3 * 12)
-            waiters = [Waiter() for _ in range(40)]
-            mine = [b"%04d" % number for number in range(40)]
-            kept = [(number, number) for number in range(3000)]  # so that no freed tuple can be reused
-            Submitter(intake, 39)
-            gc.set_threshold(1)
-            gc.enable()
-            for waiter, command in zip(waiters, mine, strict=True):
-                intake.submit(command, waiter)
-            gc.disable()
-            taken = intake.take_batches()
-            assert all(made.count <= 3 for made in taken)
-            for made in taken:
-                made.set_result(batch.unpack(b"1 " + made.entry(KEY))[3])
-            assert [waiter.answer for waiter in waiters] == mine
-            late += sum(made.count for made in taken) - 40
-            del kept
-    finally:
-        gc.set_threshold(*thresholds)
-        gc.enable()
-    # From Python 3.12 on, the collector runs only between Python instructions, so it can't interrupt a compiled call.
-    assert late or sys.version_info >= (3, 12)
 
 
 # ---------------------------------------------------------------------- answers

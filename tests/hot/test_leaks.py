@@ -67,7 +67,5 @@ def test_compiled_module_leaks_no_memory(module: str, least: int) -> None:
 @pytest.mark.slow
 def test_measurement_detects_a_leak() -> None:
     measured = _measured("leaks")
-    assert len(measured) == 4
-    if sys.version_info >= (3, 12):  # None is immortal there, so its count never changes
-        measured = [found for found in measured if found["case"] != "a count of None"]
+    assert len(measured) == 3
     assert [found for found in measured if not _leaks(found)] == []

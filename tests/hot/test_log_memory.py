@@ -139,54 +139,6 @@ def test_garbage_collector_does_not_track_a_compiled_log(log):
     assert gc.is_tracked(log.RaftLog()) == log.__name__.endswith("_py")
 
 
-class Trimmer:
-    """An object in a reference cycle. It trims a log when the collector frees it, and creates `left` successors."""
-
-    def __init__(self, made, left):
-        self.made, self.left, self.cycle = made, left, self
-
-    def __del__(self):
-        self.made.trim_to(self.made.boundary_index + 7)
-        if self.left:
-            Trimmer(self.made, self.left - 1)
-
-
-@pytest.mark.parametrize("verb", ["lines", "entries", "cluster_lines"])
-def test_finalizer_can_trim_the_log_while_a_list_is_created(log, verb):
-    """Creating a list can start the collector. The result must still have the lines of the requested indexes."""
-    terms = [1 + i // 5 for i in range(300)]
-    lines = [b"%d ADD_VOTER %d" % (term, i) for i, term in enumerate(terms, 1)]
-    expected = {
-        "lines": lines[49:250],
-        "entries": (tuple(terms[49:250]), tuple(lines[49:250])),
-        "cluster_lines": list(zip(range(50, 251), lines[49:250], strict=True)),
-    }[verb]
-    thresholds = gc.get_threshold()
-    gc.collect()
-    gc.disable()
-    trimmed = 0
-    try:
-        for _ in range(6):
-            made = log.RaftLog()
-            made.extend(terms, lines)
-            ask = getattr(made, verb)
-            Trimmer(made, 5)
-            held = [[] for _ in range(100)]  # so that no freed list can be reused, which would not start the collector
-            gc.set_threshold(1)
-            gc.enable()
-            given = ask(50, 251)
-            gc.disable()
-            trimmed += made.boundary_index
-            assert given == expected
-            made.check()
-            held.clear()
-    finally:
-        gc.set_threshold(*thresholds)
-        gc.enable()
-    # From Python 3.12 on, the collector runs only between Python instructions, so it can't interrupt a compiled call.
-    assert trimmed or sys.version_info >= (3, 12)
-
-
 @pytest.mark.skipif(PURE_ONLY, reason="RAFTFAST_PURE_TESTS=1: the compiled twin's own allocations")
 @pytest.mark.parametrize("verb", ["append", "extend", "merge", "trim_to", "truncate_from", "reset", "lines", "entries"])
 def test_failed_allocation_leaves_a_call_fully_done_or_not_done(verb):

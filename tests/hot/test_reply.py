@@ -10,7 +10,6 @@ import asyncio
 import contextvars
 import copy
 import gc
-import sys
 import weakref
 from collections.abc import Awaitable, Callable
 from types import ModuleType
@@ -255,7 +254,7 @@ def test_future_of_a_command_behaves_like_an_asyncio_future(run: Callable[[Make,
 
 @pytest.mark.skipif(len(IMPLEMENTATIONS) < 2, reason="the pure twin uses asyncio's own future")
 async def test_compiled_future_names_the_tasks_that_await_it() -> None:
-    """`asyncio.capture_call_graph` of Python 3.14 reads this attribute."""
+    """`asyncio.capture_call_graph` reads this attribute."""
 
     async def wait(future: Any) -> None:
         await future
@@ -266,8 +265,7 @@ async def test_compiled_future_names_the_tasks_that_await_it() -> None:
     future.add_done_callback([].append)
     await asyncio.sleep(0)
     assert future._asyncio_awaited_by == tasks
-    if sys.version_info >= (3, 14):
-        assert {graph.future for graph in asyncio.capture_call_graph(future).awaited_by} == tasks
+    assert {graph.future for graph in asyncio.capture_call_graph(future).awaited_by} == tasks
     future.set_result(None)
     await asyncio.gather(*tasks)
     assert future._asyncio_awaited_by is None

@@ -84,7 +84,7 @@ def test_sentinel_clients_find_the_next_leader(cluster: Cluster) -> None:
     def goes_on(library: Any, client: Any) -> bool:
         try:
             return bool(client.set("k", "after"))
-        except (library.ConnectionError, library.TimeoutError):
+        except library.ConnectionError, library.TimeoutError:
             return False
 
     async def until_it_goes_on(library: Any, client: Any) -> None:
@@ -92,7 +92,7 @@ def test_sentinel_clients_find_the_next_leader(cluster: Cluster) -> None:
             try:
                 assert await client.set("k", "after")
                 break
-            except (library.ConnectionError, library.TimeoutError):
+            except library.ConnectionError, library.TimeoutError:
                 await asyncio.sleep(0.05)
         await client.aclose()
         for sentinel in client.connection_pool.sentinel_manager.sentinels:

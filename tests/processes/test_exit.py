@@ -1,7 +1,7 @@
 """Python's exit closes each blocking node, and waits for no thread of a node whose event loop has stopped.
 
 A node that the program has dropped first serves its last calls. That relies on the order of Python's exit, so
-`tools/pythons.sh` runs this file on the newest and on a free-threaded Python too.
+`tools/free_threaded.sh` runs this file on a free-threaded Python too.
 """
 
 from __future__ import annotations

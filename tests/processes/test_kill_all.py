@@ -68,7 +68,7 @@ def test_transactions_stay_whole_while_members_are_killed_and_paused(cluster, rn
     def read(client: redis.Redis) -> None:
         before = list(done)
         values = [int(value or 0) for value in client.mget("a0", "b0", "a1", "b1", "a2", "b2")]
-        if values[::2] != values[1::2] or any(map(operator.lt, values[::2], before)):
+        if values[::2] != values[1::2] or any(map(operator.lt, values[::2], before, strict=False)):
             faults.append(f"{values} after {before}")
 
     works = [*(partial(count, writer) for writer in range(3)), read, read]

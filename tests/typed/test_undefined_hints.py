@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -78,7 +77,7 @@ class NeedsArgument(blocking.State):
 """
 
 
-@pytest.fixture(params=["strings", "lazy"] if sys.version_info >= (3, 14) else ["strings"])
+@pytest.fixture(params=["strings", "lazy"])
 def program(request: pytest.FixtureRequest) -> Any:
     return release(0, ("from __future__ import annotations" if request.param == "strings" else "") + PROGRAM)
 

@@ -11,9 +11,7 @@ surface, docstrings and errors, which tests/hot/test_twins_log.py checks.
 # Garbage collection. The class holds no Python objects except exact `bytes`, behind pointers that Cython does not see.
 # It can't be part of a reference cycle, so it does not take part in the cyclic garbage collector.
 #
-# Foreign code. Creating a list or a tuple may run foreign code: before Python 3.12 an allocation can start the cyclic
-# collector, which can run any finalizer. Methods that return lists therefore compare `changes` afterwards, and start
-# again if entries were dropped in the meantime.
+# Foreign code. Creating a list or a tuple runs none, because the collector starts only between Python instructions.
 #
 # Overflow. A number from the caller is compared with the difference of two numbers that are known to be in order.
 # Nothing is added to it before it is known to be the index of an entry in the log. No number from the caller is used as
@@ -198,28 +196,21 @@ The log entries after the boundary, in memory. Each entry has a term and a line.
         Cost: O(returned lines).
         """
         cdef size_t start, n
-        cdef uint64_t changes
         cdef list found
         n = self._span(lo, hi, max_bytes, &start)
-        changes = self._entries.changes
         found = PyList_New(n)
-        if changes != self._entries.changes:
-            return self.lines(lo, hi, max_bytes)
         copy_references(&self._entries, start, n, PySequence_Fast_ITEMS(found))
         return found
 
     def entries(self, lo: int, hi: int, max_bytes: int | None = None) -> tuple[tuple[int, ...], tuple[bytes, ...]]:
         """Returns `(terms, lines)` of a range. Limits, errors and cost are those of `lines`."""
         cdef size_t start, i, n
-        cdef uint64_t changes, value, before = 0
+        cdef uint64_t value, before = 0
         cdef tuple terms, lines
         cdef object term = 0
         n = self._span(lo, hi, max_bytes, &start)
-        changes = self._entries.changes
         terms = PyTuple_New(n)
         lines = PyTuple_New(n)
-        if changes != self._entries.changes:
-            return self.entries(lo, hi, max_bytes)
         for i in range(n):
             value = term_of(&self._entries, start + i)
             if value != before:
@@ -237,19 +228,13 @@ The log entries after the boundary, in memory. Each entry has a term and a line.
         Cost: O(entries in the range), since each entry's type is checked.
         """
         cdef size_t start, i, n
-        cdef uint64_t changes, first
+        cdef uint64_t first
         cdef list found = []
-        cdef bytes line
         n = self._span(lo, hi, None, &start)
-        changes = self._entries.changes
         first = self._boundary_index + 1 + start
         for i in range(n):
             if _is_of_cluster(line_of(&self._entries, start + i)):
-                # Take a reference first, because creating the pair may run foreign code.
-                line = <bytes>line_of(&self._entries, start + i)
-                found.append((first + i, line))
-                if changes != self._entries.changes:
-                    return self.cluster_lines(lo, hi)
+                found.append((first + i, <bytes>line_of(&self._entries, start + i)))
         return found
 
     def truncate_from(self, index: int) -> int:

@@ -199,7 +199,7 @@ def _check_aux(name: bytes, value: bytes) -> None:
     elif kind in _FAMILIES and value:
         try:
             socket.inet_pton(_FAMILIES[kind], _text(value))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise ParseError(f"{known} {_shown(value)} is not a valid address of this kind") from None
 
 

@@ -35,7 +35,7 @@ def read_note(directory: str) -> Note | None:
         with open(os.path.join(directory, NOTE_NAME), encoding="utf-8") as file:
             node_id, host, port, program, *_ = json.load(file)
         return Note(str(node_id), str(host), int(port), str(program))
-    except (OSError, TypeError, ValueError):
+    except OSError, TypeError, ValueError:
         return None
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import queue
-import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -68,9 +67,8 @@ class DaemonWorker(Executor):
         self._guard = threading.Lock()
         self._is_shut_down = False
         alive = weakref.ref(self, self._jobs.put)
-        # From Python 3.14 on, a thread may otherwise inherit the `timeout` of the node's start.
-        empty: dict[str, Any] = {"context": contextvars.Context()} if sys.version_info >= (3, 14) else {}
-        self._thread = threading.Thread(target=_serve, args=[self._jobs, alive], name=name, daemon=True, **empty)
+        empty = contextvars.Context()  # or the thread may inherit the `timeout` of the node's start
+        self._thread = threading.Thread(target=_serve, args=[self._jobs, alive], name=name, daemon=True, context=empty)
         self._thread.start()
 
     def submit(self, work: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:

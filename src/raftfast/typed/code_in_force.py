@@ -80,7 +80,7 @@ class CodeTable(CodeInForce):
         try:
             found = json.loads(answer[len(MARK) :])[1][0] if answer.startswith(MARK) else [json.loads(answer)]
             return json.dumps(found, sort_keys=True).encode()
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return answer
 
     def difference(self) -> list[str] | None:

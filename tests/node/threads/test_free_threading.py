@@ -1,6 +1,6 @@
 """What differs on free-threaded Python. These tests pass on each Python, but most can fail only without the GIL.
 
-`tools/pythons.sh --free-threaded` runs them there.
+`tools/free_threaded.sh` runs them there.
 """
 
 from __future__ import annotations

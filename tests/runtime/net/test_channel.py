@@ -417,7 +417,7 @@ async def relay(port: int, flip_after: int | None, make: Callable[..., PeerAuth]
                     data[flip - passed] ^= 1
                 passed += len(data)
                 target.write(data)
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             pass
         target.close()
 

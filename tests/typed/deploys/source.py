@@ -18,7 +18,7 @@ _HEAD = """\
 import copy, dataclasses, enum, fractions
 from collections.abc import Sequence
 from typing import Literal, NamedTuple, NotRequired
-from typing_extensions import TypedDict  # pydantic needs this one on Python 3.11
+from typing import TypedDict
 import attrs, msgspec, pydantic, raftfast
 class Fraction(fractions.Fraction): pass
 raftfast.store_as(Fraction, str, encode=str, decode=Fraction)"""

@@ -137,7 +137,7 @@ def written_again(form: Form, text: bytes) -> bytes | None:
     """Returns None if the form refuses the text."""
     try:
         return form.encode(form.decode_pieces([text]))
-    except (ValueError, Unreadable):
+    except ValueError, Unreadable:
         return None
 
 

@@ -191,7 +191,7 @@ def check_update(seed: int) -> Iterator[str]:
         row = without_mark(marked)
         try:
             expected.append(rewritten(rewritten(row, own, old), new, own))
-        except (Refused, TypeError, ValueError):
+        except Refused, TypeError, ValueError:
             expected.append(row)
             yield "refused"
         else:

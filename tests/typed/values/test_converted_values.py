@@ -157,7 +157,7 @@ def test_wrong_key_is_reported_before_a_long_text(twin: ModuleType) -> None:
         (OrderedDict[int, list[int]], lambda: OrderedDict({0: []}), lambda each: each[0]),
         (bytearray, bytearray, lambda each: each),
     ],
-    ids=str,
+    ids=["Counter", "deque", "OrderedDict", "bytearray"],
 )
 def test_large_field_keeps_a_shared_object(hint: Any, make: Any, part: Any) -> None:
     """The snapshot of a large field searches only the groups of items that a draft has doubted."""

@@ -279,7 +279,7 @@ def until(condition: Callable[[], object], what: str, within: float = PATIENCE) 
         try:
             if condition():
                 return time.monotonic() - start
-        except (redis.RedisError, valkey.ValkeyError, OSError):
+        except redis.RedisError, valkey.ValkeyError, OSError:
             pass
         assert time.monotonic() - start < within, f"not in time: {what}"
         time.sleep(0.02)

@@ -75,7 +75,7 @@ class Writer(threading.Thread):
             try:
                 self.client.sadd("numbers", number)
                 self.done[number] = time.monotonic()
-            except (redis.RedisError, OSError):
+            except redis.RedisError, OSError:
                 time.sleep(0.01)
 
     def stop(self) -> dict[int, float]:

@@ -19,7 +19,7 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if not (shutil.which("node") and shutil.which("npm")):
         pytest.skip("needs node and npm")
     folder = tmp_path_factory.mktemp("node")
-    install = ["npm", "install", "--no-audit", "--no-fund", "--prefix", str(folder), "ioredis@5"]
+    install = ["npm", "install", "--no-audit", "--no-fund", "--prefix", str(folder), "ioredis@6"]
     if subprocess.run(install, capture_output=True, check=False).returncode:
         pytest.skip("npm can't install ioredis")
     return Path(shutil.copy(Path(__file__).with_name("ioredis_writer.js"), folder))

@@ -111,7 +111,6 @@ class Spy:
 
 @pytest.mark.medium
 async def test_output_for_a_client_that_does_not_read_stays_out_of_the_transport():
-    """CPython 3.12 to 3.14 count all waiting pieces at each write: many of them would slow down the whole node."""
     message = b"x" * 100
     frame = b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$100\r\n%b\r\n" % message
     async with open_site() as site:

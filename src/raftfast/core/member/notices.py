@@ -115,5 +115,5 @@ class Notices:
         context = self._context
         try:
             context.older_clients.on_report(info.node_id or "", message, context.now + 2 * context.config.node_timeout)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             context.count("messages_ignored_module")

@@ -146,7 +146,7 @@ cdef class _Reply:
 
     @property
     def _asyncio_awaited_by(self):
-        """The tasks that await this reply, or None. The call graphs of Python 3.14 ask for them.
+        """The tasks that await this reply, or None. The call graphs of asyncio ask for them.
 
         asyncio records them only for its own futures. A task that awaits a future adds one of its methods as a
         callback.

@@ -48,7 +48,6 @@ cdef struct Entries:
     size_t offset     # trimmed slots of the first block: less than BLOCK, and 0 if count is 0
     size_t count
     uint64_t nbytes   # the sum of the lengths of the lines
-    uint64_t changes  # how often entries were dropped: shows a caller that its positions are no longer valid
 
 
 cdef inline Block *block_at(Entries *entries, size_t k) noexcept:
@@ -136,7 +135,6 @@ cdef void drop_last(Entries *entries, size_t n) noexcept:
     for i in range(entries.count - n, entries.count):
         release_line(entries, i)
     entries.count -= n
-    entries.changes += 1
 
 
 cdef void drop_first(Entries *entries, size_t n) noexcept:
@@ -151,7 +149,6 @@ cdef void drop_first(Entries *entries, size_t n) noexcept:
         entries.blocks -= 1
     entries.offset = end & MASK
     entries.count -= n
-    entries.changes += 1
 
 
 cdef void give_back(Entries *entries) noexcept:

@@ -1,7 +1,6 @@
 """Tells how a function of the user has ended: by an error, by a lost lease, or because the program stops.
 
-Such a function always has a task of its own. It may cancel that task, set context variables, or use a `TaskGroup`,
-which leaves a cancellation counted in Python 3.11 and 3.12.
+Such a function always has a task of its own, because it may cancel that task or set context variables.
 """
 
 from __future__ import annotations
@@ -118,11 +117,11 @@ def _is_handler(frame: FrameType) -> bool:
 def context_of_exit(error: BaseException) -> Context:
     """Returns the context of the task whose error has just stopped the event loop, or an empty one. Visits all objects.
 
-    Only the garbage collector knows it: asyncio lists no task that has ended, and Python 3.11 has no `get_context`.
+    Only the garbage collector knows it: asyncio lists no task that has ended.
     """
-    for each in gc.get_objects():  # `get_referrers` misses tasks in Python 3.11
-        if issubclass(type(each), asyncio.Task):  # `isinstance` would evaluate lazy objects
-            parts = gc.get_referents(each)
-            if any(part is error for part in parts):
-                return next((part for part in parts if type(part) is Context), Context())
+    for each in gc.get_objects():
+        # `isinstance` would evaluate lazy objects.
+        if issubclass(type(each), asyncio.Task) and any(part is error for part in gc.get_referents(each)):
+            context: Context = each.get_context()
+            return context
     return Context()

@@ -126,7 +126,7 @@ def _key(shape: Shape, stored: Any) -> str:
             texts = [_key(shape.item, each) for each in stored]
             return _array(sorted(texts) if shape.is_set else texts)
         case TupleShape(), _:
-            return _array(map(_key, shape.items, stored))
+            return _array(map(_key, shape.items, stored, strict=False))
         case DictShape(), _:
             items = stored.items() if shape.is_object else zip(stored[::2], stored[1::2], strict=True)
             return _object(sorted((_key(shape.key, key), _key(shape.item, item)) for key, item in items))

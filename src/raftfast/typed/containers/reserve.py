@@ -68,5 +68,5 @@ def may_use_reserve(command: bytes) -> bool:
         return rule
     try:
         return rule(parsed(text))
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+    except ValueError, TypeError, LookupError, AttributeError, RecursionError:
         return False

@@ -100,7 +100,7 @@ class Describer:
         count = len(self._seen)
         try:
             return self.whole(value)
-        except (Undescribable, RuntimeError):  # a local read may fill a cache meanwhile
+        except Undescribable, RuntimeError:  # a local read may fill a cache meanwhile
             self._forget(count)
             return NO_DATA
 
@@ -216,7 +216,7 @@ class Describer:
     def _single(value: Any) -> dict[str, Any]:
         try:
             return {"type": name_of(type(value)), "text": parsed(form_of(type(value)).write(value))}
-        except (TypeError, ValueError):  # its text may show the value
+        except TypeError, ValueError:  # its text may show the value
             raise Undescribable(f"holds a {shown(type(value).__name__)} that can't be stored") from None
 
     def _record(self, description: dict[str, Any], value: Any, place: _Place, depth: int) -> None:

@@ -149,7 +149,7 @@ def _chosen(
         return found[0] if found else None
     try:
         text = codec_of(shape).write(value, MAX_STORED_DEPTH)
-    except (Refused, Lacking):
+    except Refused, Lacking:
         return None
     return next(outline(each) for name, each in shape.alternatives.items() if text.startswith(shape.opening(name)))
 

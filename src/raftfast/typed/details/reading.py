@@ -7,12 +7,11 @@ from __future__ import annotations
 
 from collections import OrderedDict, defaultdict, deque
 from enum import Enum, Flag
-from functools import partial
+from functools import cached_property, partial
 from inspect import getattr_static, ismemberdescriptor
 from typing import Any
 
 from raftfast.typed.values import walk
-from raftfast.typed.values.cached import cached_property
 from raftfast.typed.values.encoding import form_of
 from raftfast.typed.values.generics import with_arguments
 from raftfast.typed.values.library_types import SECRET
@@ -132,7 +131,7 @@ class DetailReader:
         if type(position) is not int or len(item) != 1 + is_dict or not (is_dict or type(field) is list):
             raise Malformed("has an item that does not fit")
         hints = [part_of(outline, {}, None, is_key=True), part_of(outline, {} if is_dict else [], None)]
-        built = list(map(self._whole, item, hints[-len(item) :]))
+        built = list(map(self._whole, item, hints[-len(item) :], strict=False))
         hash(built[0] if is_dict else None)
         self.items.setdefault(name, []).append([position, *built])
 
@@ -146,7 +145,7 @@ class DetailReader:
             return False
         try:
             value, shared = items[path[1]], others[first[1]]
-        except (LookupError, TypeError):  # the step is the position of a key, or does not fit
+        except LookupError, TypeError:  # the step is the position of a key, or does not fit
             return False
         if type(value) is not type(shared):
             return False
@@ -283,7 +282,7 @@ class DetailReader:
             found.__delete__(value) if attribute is ABSENT else found.__set__(value, attribute)
         elif attribute is ABSENT:
             vars(value).pop(name, None)
-        else:  # before Python 3.13, `object.__setattr__` refuses a msgspec struct
+        else:
             vars(value)[name] = attribute
 
     def _keep_attributes(self, shape: RecordShape, record: Any) -> None:

@@ -226,7 +226,7 @@ def _check_keys(outline: walk.Outline, hint: Any, container: Any) -> None:
     copy = codec_of(hint.shape).copy
     try:
         count = len({copy(key, _DEPTH) for key in container})
-    except (AttributeError, LookupError, TypeError):
+    except AttributeError, LookupError, TypeError:
         raise Undescribable("holds a key whose hash needs an attribute that is no field: make that a field") from None
     if outline.kind == Kind.DICT and count < len(container):
         raise Undescribable("holds two keys whose fields make them equal: take a key out of its dict to change it")

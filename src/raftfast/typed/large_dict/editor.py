@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from functools import cached_property
 from itertools import accumulate
 from typing import Any
 
-from raftfast.typed.values.cached import cached_property
 from raftfast.typed.values.shapes import DictLike
 
 from .mapping import LargeDict

@@ -41,7 +41,7 @@ def only_young_collections() -> Iterator[None]:
     blocks = sys.getallocatedblocks()
     try:
         yield
-        # The number of young collections does not tell the growth: from Python 3.12 on, none runs in compiled code.
+        # The number of young collections does not tell the growth: none runs in compiled code.
         if young and gc.isenabled() and sys.getallocatedblocks() > _MIN_GROWTH * blocks:
             gc.collect()  # Python would visit the state twice: in the middle generation, and then in the oldest
     finally:

@@ -140,7 +140,7 @@ def decoded(form: Form, level: int, pieces: Callable[[], Iterable[bytes]]) -> An
     """Returns the value of a text, as a cluster at this level reads it."""
     try:
         return form.at(level).decode_pieces(pieces())
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         raise
     except Exception:  # below `since.EXACT_VALUES` constructors run, but they can't refuse what is stored
         return form.decode_pieces(pieces())

@@ -70,7 +70,7 @@ def is_tree(shape: Shape, value: Any) -> bool:
     if recursion is Recursion.HIDDEN:
         try:  # the twins notice the limit at different sizes, so the length decides
             return len(codec_of(shape).encode(value, MAX_STORED_DEPTH, _MAX_TRIED_BYTES)) <= _MAX_TRIED_BYTES
-        except (Refused, TooLarge):
+        except Refused, TooLarge:
             return False
     return True
 

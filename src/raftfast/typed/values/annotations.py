@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import re
-import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, get_origin, get_type_hints
 
@@ -22,24 +22,16 @@ class UndefinedHint(TypeError):
 
 def own_annotations(kind: Callable[..., Any]) -> dict[str, Any]:
     """Returns the annotations of a function, or in the body of a class. A name that is not defined does not raise."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF)
-    return inspect.get_annotations(kind)
+    return get_annotations(kind, format=Format.FORWARDREF)
 
 
 def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Does what `inspect.signature` does. A hint with a name that is not defined does not raise."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 def wraps(function: Callable[..., Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Does what `functools.wraps` does. From Python 3.14 on, that one misses hints that a decorator has assigned."""
+    """Does what `functools.wraps` does. That one misses hints that a decorator has assigned."""
 
     def update(wrapper: Callable[..., Any]) -> Callable[..., Any]:
         functools.update_wrapper(wrapper, function).__annotations__ = own_annotations(function)

@@ -13,7 +13,7 @@ def definition_of(function_or_class: Any) -> ast.FunctionDef | ast.ClassDef | No
         lines, first = inspect.getsourcelines(function_or_class)
         is_indented = lines[0][0].isspace()  # `dedent` would change strings of several lines
         node = ast.parse("if 1:\n" * is_indented + "".join(lines)).body[0]
-    except (OSError, TypeError, SyntaxError):
+    except OSError, TypeError, SyntaxError:
         return None
     node = node.body[0] if isinstance(node, ast.If) else node
     if not isinstance(node, ast.FunctionDef | ast.ClassDef):

@@ -44,7 +44,7 @@ def attempt(function: Callable[..., object], /, *args: Any, **kwargs: Any) -> bo
     """Tries a constructor that may take other values than it stores. Returns False if it raises, as it then may."""
     try:
         function(*args, **kwargs)
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         raise
     except Exception:
         return False

@@ -149,5 +149,5 @@ def masked_command(command: str) -> str:
         return command
     try:
         return f"{verb} {json.dumps(masked(json.loads(arguments)), ensure_ascii=False, separators=(',', ':'))}"
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return f"{verb} {_MASK}"

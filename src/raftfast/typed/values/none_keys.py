@@ -67,5 +67,5 @@ def read_with_none_keys(shape: Shape, data: bytes, depth: int, error: ValueError
 
     try:
         return shape.read(json.loads(repaired, object_hook=restore_key), depth)
-    except (KeyError, RecursionError):  # `Any` has no shape for that class, or the text is too deep for the parser
+    except KeyError, RecursionError:  # `Any` has no shape for that class, or the text is too deep for the parser
         raise error from None

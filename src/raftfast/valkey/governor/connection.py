@@ -58,7 +58,7 @@ class ServerConnection:
         answers = await self.call(_QUESTIONS)
         try:
             return parse_info([each for each in answers if isinstance(each, bytes)], _settings(answers))
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             raise ReplyError("its INFO is not that of a Valkey or Redis server") from None
 
     async def call(self, orders: Sequence[Sequence[str | bytes]], seconds: float = _ANSWER_SECONDS) -> list[Answer]:

@@ -164,7 +164,7 @@ class Governor:
                 address, report = decode_report(message.data)
                 if address != self._address:
                     self._receive(address, report)
-            except (LookupError, TypeError, ValueError):
+            except LookupError, TypeError, ValueError:
                 _log.warning("ignoring a message on %s that is no report of a member", _CHANNEL)
 
     async def _lead(self) -> None:

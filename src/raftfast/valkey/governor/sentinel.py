@@ -130,7 +130,7 @@ def sentinel_commands(governor: Governor, name: str) -> list[ClientCommand]:
         check(master)
         try:
             await client.node.barrier()
-        except (RaftError, TimeoutError):
+        except RaftError, TimeoutError:
             raise ReplyError("NOQUORUM Not enough available Sentinels to reach the majority") from None
         usable = sum(not each.failed for each in client.node.cluster.nodes.values())
         return StatusReply(b"OK %d usable Sentinels. Quorum and failover authorization can be reached" % usable)

@@ -112,7 +112,7 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
             return
         self._port.connections_received += 1
-        # CPython 3.12 to 3.14 count all waiting pieces at each write, so the transport must never hold many of them.
+        # Unsent output waits in this connection, and not in the transport.
         self._transport.set_write_buffer_limits(high=1, low=0)
         peer = self._transport.get_extra_info("peername")
         local = self._transport.get_extra_info("sockname")

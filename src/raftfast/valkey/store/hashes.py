@@ -73,7 +73,7 @@ def _set(db: Keyspace, name: str, key: bytes, pairs: tuple[bytes, ...]) -> int:
     if len(pairs) % 2:
         raise ReplyError(f"ERR wrong number of arguments for '{name}' command")
     with db.change(key, Hash) as found:
-        return sum(map(found.set, pairs[::2], pairs[1::2]))
+        return sum(map(found.set, pairs[::2], pairs[1::2], strict=False))
 
 
 @command("write", "denyoom", "fast")

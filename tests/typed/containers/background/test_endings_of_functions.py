@@ -191,8 +191,6 @@ async def test_next_call_runs_in_a_task(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, kind: str, ending: str
 ) -> None:
     act, told = IN_TASKS[ending]
-    if kind in BLOCKS and act is lose_after_group and sys.version_info < (3, 13):
-        told = "CancelledError"  # a block shares its task with the TaskGroup, which leaves a cancellation counted
     tenants = []
 
     async def function(held: Any) -> None:

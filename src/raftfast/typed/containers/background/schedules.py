@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -11,8 +10,6 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from raftfast.durations import Duration, checked_seconds
 
 _DAY = 86400
-
-_SECONDS_WITH_FRACTION = re.compile(r"\d\d:?\d\d:?\d\d[.,]\d+")
 
 
 @dataclass(frozen=True)
@@ -74,8 +71,6 @@ def _time_of(at: str | time) -> time:
     if not isinstance(at, str):
         raise TypeError(wanted)
     text = f"0{at}" if at[1:2] == ":" else at
-    if re.search(r"[.,]", _SECONDS_WITH_FRACTION.sub("", text)):  # Python 3.11 reads "15.30" as 15:00:00.3
-        raise ValueError(wanted)
     try:
         found = time.fromisoformat(text)
     except ValueError:
@@ -102,5 +97,5 @@ def _zone_of(tz: str | tzinfo | None) -> tzinfo:
         raise TypeError(f'tz must be a tzinfo or a name such as "Europe/Berlin", not {tz!r}')
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise ValueError(f"the time zone {name!r} is not known: check its name, or install tzdata") from None

@@ -15,7 +15,7 @@ from .results import Items, Keys
 from .upkeep import read
 
 if TYPE_CHECKING:  # without the defaults, mypy refuses an index that does not name its types
-    from typing_extensions import TypeVar
+    from typing import TypeVar
 
     K = TypeVar("K", default=Any)
     V = TypeVar("V", default=Any)
@@ -142,7 +142,7 @@ class Index(Generic[K, V]):
         large = getattr(self._state, self._field, None)
         try:
             return large._pages.indexes.layout.orders[self._by]  # type: ignore[union-attr, no-any-return]
-        except (AttributeError, KeyError):
+        except AttributeError, KeyError:
             raise TypeError(
                 f"{self!r} must stand in the class of a State, and be used through a state, as in node.state.by_due"
             ) from None

@@ -304,7 +304,7 @@ def _text_of(key: object, row_format: RowFormat) -> bytes:
     """Returns the text that `Rows` will give a new key, or nothing if it has a wrong type."""
     try:
         return row_format.keys.encode(key, row_format.depth)
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         raise
     except Exception:  # a snapshot stores it with its real types, or reports it
         return b""

@@ -57,7 +57,7 @@ class _Step:
         """The plain methods, if the part is a class."""
 
     def add(self, name: str, text: str) -> None:
-        text = text.replace("is_lazy(0)", "")  # Python 3.15 has that field in each import
+        text = text.replace("is_lazy(0)", "")  # the digests that older Pythons have recorded lack that field
         self.digests[name] = digest_of(f"{self.digests.get(name, '')}{text}")
 
 

@@ -52,7 +52,7 @@ class Interpreter:
                 while (frame := await _receive(reader))[:1] == b"?":
                     line = [each if isinstance(each, bytes) else double(each) for each in _list_of(frame)]
                     await _send(writer, call(line))
-            except (asyncio.IncompleteReadError, ConnectionError):
+            except asyncio.IncompleteReadError, ConnectionError:
                 is_late = self._process is not None and self._process.wait() == -SIGALRM
                 self.close()
                 reason = "ran for too long" if is_late else "needs too much memory"
