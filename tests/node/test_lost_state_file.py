@@ -13,7 +13,7 @@ from raftfast import Config, Node, State, StorageError, command
 from raftfast.cli import run as run_command
 from raftfast.cli.node_process import HOST, unused_ports
 from raftfast.runtime import storage
-from raftfast.runtime.divergence.comparison import Comparison, Pace
+from raftfast.runtime.divergence.comparison import Comparison, ComparisonTimes
 from raftfast.runtime.storage import Disk
 
 DAMAGES: dict[str, Callable[[Path], object]] = {
@@ -84,7 +84,7 @@ async def test_folder_of_a_slow_start_that_failed_is_new(tmp_path: Path, monkeyp
         raise OSError(errno.EADDRINUSE, "the port is in use")
 
     with monkeypatch.context() as patch:
-        patch.setattr("raftfast.node.divergence.PACE", Pace(tick=0.01))
+        patch.setattr("raftfast.node.divergence.PACE", ComparisonTimes(tick=0.01))
         patch.setattr(Comparison, "tick", lambda self: ticks.put_nowait(None))
         patch.setattr("raftfast.node.run.listen", fail_after_ticks)
         with pytest.raises(OSError, match="the port is in use"):

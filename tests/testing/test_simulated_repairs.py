@@ -7,7 +7,8 @@ import pytest
 from raftfast.core.member.doubt import Doubt
 from raftfast.runtime.divergence import comparison
 from raftfast.runtime.divergence.changed_code import CodeWatch
-from raftfast.runtime.divergence.comparison import RepairPauses, verdict_of
+from raftfast.runtime.divergence.referee import verdict_of
+from raftfast.runtime.divergence.repair_pauses import RepairPauses
 from raftfast.testing import SimulationFailure
 from scenarios.repairs import EPISODES, Repairs
 

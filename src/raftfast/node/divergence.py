@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from raftfast.runtime.background import repeat_until
 from raftfast.runtime.divergence.changed_code import CodeRecord, CodeWatch
-from raftfast.runtime.divergence.comparison import Comparison, Pace
+from raftfast.runtime.divergence.comparison import Comparison, ComparisonTimes
 from raftfast.runtime.divergence.interfaces import Code
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.module_messages import Modules
 from raftfast.runtime.storage.kept_files import KeptFiles
 
-PACE = Pace()
+PACE = ComparisonTimes()
 
 
 def compare_client(engine: Engine, code: Code, directory: str) -> None:

@@ -16,7 +16,8 @@ from raftfast.runtime.tasks import start_task
 from raftfast.version import since
 
 from .containers.tables.tables import Write
-from .router import CODE, OWN, Router
+from .program_tables import CODE
+from .router import OWN, Router
 from .state.own_errors import MARK
 from .state.state import State
 

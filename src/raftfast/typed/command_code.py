@@ -9,10 +9,11 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from raftfast.runtime.divergence.interfaces import Change, Code
+from raftfast.runtime.divergence.interfaces import Code, CodeChange
 from raftfast.statemachine import StateMachine
 
 from .code_in_force import CodeTable
+from .program_tables import lacked_fields
 from .router import OWN, Router
 from .spare import spare_maker
 from .state.enum_orders import enum_orders, reordered
@@ -194,7 +195,7 @@ class CommandCode(Code):
             self._text = key, text if rows else ""
         return self._text[1]
 
-    def changes_since(self, text: str) -> list[Change]:
+    def changes_since(self, text: str) -> list[CodeChange]:
         """Compares the methods for each version from that of the present state on, because the log may have all."""
         if text == self.text:
             return []
@@ -211,7 +212,7 @@ class CommandCode(Code):
             for version in sorted(each for each in versions if first <= each <= max(first, old_version)):
                 now, before = _at_version(self._methods[name], version), _at_version(old[name], version)
                 if parts := self._commands.changed_parts(now, before, old_parts, self._keys()):
-                    changes.append(Change(name, OWN + f"{name} ".encode(), BODY if BODY in parts else min(parts)))
+                    changes.append(CodeChange(name, OWN + f"{name} ".encode(), BODY if BODY in parts else min(parts)))
                     break
         return changes
 
@@ -222,7 +223,7 @@ class CommandCode(Code):
         return self._router.runs_agreed_program
 
     def fuller_members(self, node_id: str) -> list[str]:
-        lacked = self._router.lacked_fields()
+        lacked = lacked_fields(self._router.tables)
         return sorted(each for each, names in lacked.items() if not names) if lacked.get(node_id) else []
 
 

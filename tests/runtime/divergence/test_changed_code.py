@@ -487,7 +487,7 @@ async def test_call_that_ends_during_the_last_snapshot_is_stored_too(shops, tmp_
             patch.setattr("raftfast.runtime.driver.steady_path", lambda member: None)
             patch.setattr(FlowControl, "may_send", lambda *args, **named: False)
             patch.setattr("raftfast.runtime.procedures.send_calls", lambda *args: (_ for _ in ()))
-            patch.setattr("raftfast.runtime.divergence.changed_code.serves_calls", lambda member: False)
+            patch.setattr("raftfast.runtime.divergence.graceful_stop.serves_calls", lambda member: False)
             member._known().schedule()
             paying = asyncio.ensure_future(member.state.pay(100))
             await asyncio.sleep(0)

@@ -12,7 +12,7 @@ from client_cluster import Site, site, until
 from node_cluster import ELECTIONS
 from raftfast import CommandFailed, Node, Rejected, UnknownOutcome, cli
 from raftfast.node.internals import run_of
-from raftfast.typed.router import CODE
+from raftfast.typed.program_tables import CODE
 from written_releases import Releases
 
 pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_comparisons")]

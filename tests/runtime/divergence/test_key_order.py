@@ -10,7 +10,7 @@ import pytest
 import raftfast
 from client_cluster import site, until
 from raftfast import Node
-from raftfast.runtime.divergence.comparison import Pace
+from raftfast.runtime.divergence.comparison import ComparisonTimes
 from raftfast.runtime.divergence.digests import Basis, Digest, Mode
 from raftfast.runtime.divergence.key_order import KeyOrder
 from raftfast.testing import Cluster
@@ -139,4 +139,4 @@ def test_order_counts_again_after_some_rounds_or_a_real_difference() -> None:
     ("waited", "worked", "pause"), [(0, 0.001, 1), (0, 0.04, 5), (0, 1, 100), (0.02, 0.04, 25)], ids=str
 )
 def test_digest_that_holds_up_no_call_is_repeated_soon(waited: float, worked: float, pause: float) -> None:
-    assert Pace().pause_after(waited, worked, Pace().factor) == pause
+    assert ComparisonTimes().pause_after(waited, worked, ComparisonTimes().factor) == pause

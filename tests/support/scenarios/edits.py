@@ -19,8 +19,8 @@ from raftfast.core.member import Need
 from raftfast.errors import InvariantViolation, StorageError
 from raftfast.messages import Module
 from raftfast.runtime.divergence.changed_code import CodeWatch
-from raftfast.runtime.divergence.comparison import Comparison, Pace
-from raftfast.runtime.divergence.interfaces import Change, Code, CodeInForce
+from raftfast.runtime.divergence.comparison import Comparison, ComparisonTimes
+from raftfast.runtime.divergence.interfaces import Code, CodeChange, CodeInForce
 from raftfast.runtime.procedures import Procedure
 from raftfast.runtime.ready import is_ready
 from raftfast.testing.checks.invariants import BrokenInvariant
@@ -98,8 +98,8 @@ class _Code(Code, CodeInForce):
         self.text = self.source = str(self._release.number)
         self.in_force = self
 
-    def changes_since(self, text: str) -> list[Change]:
-        return [] if text == self.text or self._release.is_vouched_for else [Change("write", b"", "its body")]
+    def changes_since(self, text: str) -> list[CodeChange]:
+        return [] if text == self.text or self._release.is_vouched_for else [CodeChange("write", b"", "its body")]
 
     def exists(self) -> bool:
         return b"code" in self._values()
@@ -285,9 +285,9 @@ class Edits(ClientSimulation):
         self._read, self.workload.read = self.workload.read, self._on_read
 
     @property
-    def pace(self) -> Pace:
+    def pace(self) -> ComparisonTimes:
         timeout = self.config.node_timeout
-        return Pace(timeout / 2, 2 * timeout, 2, 1, timeout / 4, 4 * timeout)
+        return ComparisonTimes(timeout / 2, 2 * timeout, 2, 1, timeout / 4, 4 * timeout)
 
     def _new_node(self) -> SimulatedNode:
         self.nodes.append(_Node(self, self.nodes[-1].number + 1 if self.nodes else 1))

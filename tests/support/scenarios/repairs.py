@@ -17,8 +17,8 @@ from raftfast.core.member import Need
 from raftfast.errors import InvariantViolation, StorageError
 from raftfast.messages import Module
 from raftfast.runtime.divergence.changed_code import CodeWatch
-from raftfast.runtime.divergence.comparison import COMPARISON, Comparison, Pace
-from raftfast.runtime.divergence.interfaces import Change, Code
+from raftfast.runtime.divergence.comparison import COMPARISON, Comparison, ComparisonTimes
+from raftfast.runtime.divergence.interfaces import Code, CodeChange
 from raftfast.runtime.procedures import Procedure
 from raftfast.runtime.ready import is_ready
 from raftfast.testing.checks.workload import default_command
@@ -88,8 +88,8 @@ class _Release(Code):
         self.text = str(number)
         self._is_vouched_for = is_vouched_for
 
-    def changes_since(self, text: str) -> list[Change]:
-        return [] if text == self.text or self._is_vouched_for else [Change("write", b"", "its body")]
+    def changes_since(self, text: str) -> list[CodeChange]:
+        return [] if text == self.text or self._is_vouched_for else [CodeChange("write", b"", "its body")]
 
 
 class _Files:
@@ -204,9 +204,9 @@ class Repairs(StrictSimulation):
         self._episodes = self.rng.sample(EPISODES, 2) if episodes is None else episodes
 
     @property
-    def pace(self) -> Pace:
+    def pace(self) -> ComparisonTimes:
         timeout = self.config.node_timeout
-        return Pace(timeout / 2, 2 * timeout, 2, 1, timeout / 4, _LONGEST_PAUSE * timeout)
+        return ComparisonTimes(timeout / 2, 2 * timeout, 2, 1, timeout / 4, _LONGEST_PAUSE * timeout)
 
     def _new_node(self) -> SimulatedNode:
         self.nodes.append(_Node(self, self.nodes[-1].number + 1 if self.nodes else 1))

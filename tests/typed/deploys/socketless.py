@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from raftfast import Config, State
 from raftfast.runtime.background import NODE_LOG
 from raftfast.runtime.facts import NodeFacts
+from raftfast.typed.program_tables import lacked_fields
 from raftfast.typed.shared import Machine, NodeCalls, Shared
 from raftfast.typed.state.program import lacked_names
 from raftfast.typed.values.records import FIELDS_SET
@@ -184,7 +185,9 @@ class ListNode(Shared[Any]):
                 is_true = node._has_lost_fields_set and _FIELDS_SET.sub(b"", state) == _FIELDS_SET.sub(b"", right)
                 is_true = is_true and state != right
                 assert is_true, f"a false verdict: {right[-900:]} {state[-900:]}"
-                assert all(FIELDS_SET not in each for each in node._router.lacked_fields().values()), "a futile repair"
+                assert all(FIELDS_SET not in each for each in lacked_fields(node._router.tables).values()), (
+                    "a futile repair"
+                )
                 node.install(first.snapshot())
                 node._store()
             elif node._router.compares_fields_set():  # an old loss must not excuse a later difference

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from typing import NamedTuple
 
 from raftfast.core.consensus import ProgressState
@@ -25,6 +25,15 @@ _PATIENCE = 4
 """Node timeouts for which a request holds, and for which an outvoted member may hold up its cluster."""
 
 _MAX_DIGITS = 20
+
+
+class Cause(Enum):
+    """Why a member is in doubt."""
+
+    VERDICT = auto()
+    """A comparison has overruled its state."""
+    CODE = auto()
+    """It has started with other commands than its last run."""
 
 
 class Need(IntEnum):
@@ -84,8 +93,9 @@ class Doubt:
         """Since when a member has needed a snapshot that one of those should send."""
         self.on_code_accepted: Callable[[], None] = lambda: None
         """Called when a doubt about changed commands has ended, before they apply an entry."""
-        self._has_changed_calls: Callable[[int], bool] | None = None
-        """None unless changed commands are the reason. See `begin_for_code`."""
+        self._cause = Cause.VERDICT
+        self._has_changed_calls: Callable[[int], bool] = lambda term: False
+        """See `begin_for_code`."""
         self._searched_in = 0
         self._progress = (0, 0.0)
         """The leader's commit index, and since when the quorum may have waited for this member to raise it."""
@@ -96,17 +106,17 @@ class Doubt:
 
     def begin_for_code(self, reason: str, need: Need, has_changed_calls: Callable[[int], bool]) -> None:
         """`has_changed_calls` tells whether the terms below its argument have unapplied calls of changed commands."""
-        self._begin(reason, need)
+        self._begin(Cause.CODE, reason, need)
         self._has_changed_calls = has_changed_calls
 
     def begin_for_verdict(self, reason: str) -> None:
         """Stops serving. The member gets no snapshot before `on_saved`."""
-        self._begin(reason, Need.TIME)
-        self._has_changed_calls = None
+        self._begin(Cause.VERDICT, reason, Need.TIME)
         self.differs_since = self._context.now
         self._snapshots.reset()
 
-    def _begin(self, reason: str, need: Need) -> None:
+    def _begin(self, cause: Cause, reason: str, need: Need) -> None:
+        self._cause = cause
         self._raft.doubt = reason
         self._progress = (0, self._context.now)
         self._tell(need)
@@ -129,14 +139,14 @@ class Doubt:
         self.confirmed_at = 0
         if self._raft.doubt:
             self.end()
-            if self._has_changed_calls is None:
+            if self._cause is Cause.VERDICT:
                 self._context.count("states_repaired")
                 self._context.log("this member is repaired: it has installed the state of its leader")
 
     def end(self) -> None:
         """Goes on with the present state."""
         self._raft.doubt = ""
-        if self._has_changed_calls is not None:
+        if self._cause is Cause.CODE:
             self.code_since = self._raft.last_applied
             self.on_code_accepted()
         self._tell(Need.NOTHING)
@@ -158,12 +168,12 @@ class Doubt:
         self._tell(self.need)
         if raft.leader_commit != self._progress[0] or not raft.left_out or self._context.installing:
             self._progress = (raft.leader_commit, now)
-        elif self._has_changed_calls is None and self._is_over(self._progress[1], now):
+        elif self._cause is Cause.VERDICT and self._is_over(self._progress[1], now):
             self._give_in("its log is full, and the quorum needs it")
 
     def _lead(self, leadership: Leadership, now: float) -> None:
         raft = self._raft
-        if self._has_changed_calls is None:
+        if self._cause is Cause.VERDICT:
             is_reloading = self.need is Need.TIME and len(raft.voters) == 1
             if not is_reloading and self._is_over(max(leadership.elected_at, self.differs_since), now):
                 self._give_in("no other voter can lead")

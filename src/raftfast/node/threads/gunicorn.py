@@ -128,7 +128,7 @@ def _variables_of(method: str) -> dict[str, Any] | None:
     if _ARBITER in sys.modules:
         for frame, _ in walk_stack(inspect.currentframe()):
             if frame.f_code.co_name == method and frame.f_globals.get("__name__") == _ARBITER:
-                return frame.f_locals
+                return dict(frame.f_locals)
     return None
 
 

@@ -11,7 +11,7 @@ from raftfast.statemachine import Replacement, StateMachine
 ComparedState = Callable[[bool, bool], tuple[str, Iterable[bytes]] | None]
 
 
-class Change(NamedTuple):
+class CodeChange(NamedTuple):
     """A command whose source has changed. Its calls begin with `prefix`, and `part` says for people what is new."""
 
     name: str
@@ -93,7 +93,7 @@ class Code:
     make_spare: Callable[[], Spare] | None = None
     """None if a second machine might share files or other resources with the first."""
 
-    def changes_since(self, text: str) -> list[Change]:
+    def changes_since(self, text: str) -> list[CodeChange]:
         """Returns the commands that would replay the log otherwise than those which `text` describes."""
         return []
 

@@ -1,4 +1,4 @@
-"""The leader's rules for a comparison in which some states are unconfirmed (PROTOCOL 14.4)."""
+"""The leader's rules for the verdict of a comparison, also if some states are unconfirmed (PROTOCOL 14.1, 14.4)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from raftfast.core.consensus import ProgressState
 from raftfast.core.member import Member
 
-from .digests import Basis, Digest
+from .digests import AGREED, Basis, Digest
 from .interfaces import CodeInForce
 
 NO_MAJORITY, UNKNOWN = "-", "?"
@@ -16,6 +16,24 @@ NO_MAJORITY, UNKNOWN = "-", "?"
 
 Majority = Callable[[Sequence[Digest], int], Digest | None]
 """Gives the verdict among confirmed states, for a number of voters."""
+
+
+def verdict_of(votes: Sequence[Digest], voter_count: int, standing: Digest | None) -> Digest | None:
+    """Returns the state that counts, or None if these votes do not tell. They have one form, the leader's first.
+
+    `standing` is the verdict of an earlier comparison, if no command was applied since. Only a change outside a command
+    contradicts it, so it counts as long as one voter has that state.
+    """
+    is_complete = len(votes) == voter_count
+    if standing is not None and standing.form == votes[0].form:
+        if any(vote.state == standing.state for vote in votes):
+            return standing
+        if not is_complete:
+            return None
+    state, count = Counter(vote.state for vote in votes).most_common(1)[0]
+    if 2 * count > voter_count:
+        return min((vote for vote in votes if vote.state == state), key=lambda vote: vote.program != AGREED)
+    return votes[0] if is_complete and all(vote.program == AGREED for vote in votes) else None
 
 
 def verdict_among(

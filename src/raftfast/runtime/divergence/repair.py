@@ -29,7 +29,7 @@ _MAX_REPAIRS = 2
 """A member with other commands than all others stops if so many repairs in a row have not helped."""
 
 
-class Repair:
+class StateRepair:
     """Carries out the leader's orders for this member."""
 
     def __init__(self, driver: Driver, code: Code, files: Files) -> None:

@@ -39,7 +39,7 @@ _GROUP = 2000
 """The details that are turned into text in one step."""
 
 
-class Capture:
+class FieldCapture:
     """One pass over fields, which must not change meanwhile. Take the `parts` of each, and then the `details`.
 
     An item that can't be written is left out of the text of its list or dict. Any other such field has no text at all.
@@ -150,7 +150,7 @@ class Capture:
         return details
 
 
-class DigestCapture(Capture):
+class DigestCapture(FieldCapture):
     """Gives the parts that a digest covers. Nobody can read them again."""
 
     def __init__(

@@ -18,7 +18,7 @@ from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
 from raftfast.typed.values.records import FieldRule
 from raftfast.version import since
 
-from .capture import DETAILS, Capture, apply_details, texts_of, without_mark
+from .capture import DETAILS, FieldCapture, apply_details, texts_of, without_mark
 from .collector import only_young_collections
 
 _log = logging.getLogger("raftfast.node")
@@ -73,7 +73,7 @@ class Conversion:
     def _convert_with_details(self) -> None:
         """Converts the fields that have details or share an object. They replace the present ones together."""
         old = self._forms | {name: form for name, (form, _) in self._changed.items()}
-        capture = Capture(old, self._values, self._classes_for(old.values()), self._level)
+        capture = FieldCapture(old, self._values, self._classes_for(old.values()), self._level)
         try:
             texts = {name: None if (parts := capture.parts(name)) is None else list(parts) for name in sorted(old)}
             details = capture.details(self._constants, only_wrong=self._splits)
@@ -98,7 +98,7 @@ class Conversion:
             self._changed.pop(name, None)
             old[name].free(held[name])
 
-    def _read(self, name: str, old: Form, parts: list[Part], capture: Capture) -> Any:
+    def _read(self, name: str, old: Form, parts: list[Part], capture: FieldCapture) -> Any:
         form = self._forms[name]
         if isinstance(form, LargeForm):
             editor = form.editor_for_conversion(self._values[name], old, capture.skipped_rows(old))

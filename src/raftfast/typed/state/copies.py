@@ -15,7 +15,7 @@ from raftfast.typed.values.shapes import ABSENT, Refused, Shape
 from raftfast.typed.values.walk_kinds import Kind
 from raftfast.version import since
 
-from .capture import DETAILS, Capture, apply_details, texts_of, without_mark
+from .capture import DETAILS, FieldCapture, apply_details, texts_of, without_mark
 from .inspection import Inspection, has_enum
 from .nesting import is_tree
 from .plan import Plan
@@ -34,7 +34,7 @@ class _PartForm(Form):
 
 def written(plan: Plan, shape: Shape, value: Any) -> tuple[bytes, bytes]:
     """Returns the text of a value, which is empty if it has none, and that of its details. Raises Refused."""
-    capture = Capture({_NAME: _PartForm(shape)}, {_NAME: value}, plan.classes, since.LINKED_RECORDS)
+    capture = FieldCapture({_NAME: _PartForm(shape)}, {_NAME: value}, plan.classes, since.LINKED_RECORDS)
     try:
         text = b"".join(PieceWriter(codec, PIECE_BYTES).joined(list(capture.parts(_NAME) or ())))
         return text, b"".join(without_mark(texts_of(capture.details(plan.constants.by_id), b"")))
