@@ -23,6 +23,7 @@ from .classes import Classes, can_make
 from .describing import BASES, Factory, base_of
 from .linking import Linker, Pending, refill, with_content
 from .outlines import attributes_of, outline_of, part_of, possible
+from .parts import with_parts
 from .record_code import RecordCode
 
 _ORDER = {"value": 0, "class": 0, "same": 1}
@@ -237,17 +238,8 @@ class DetailReader:
             part = self._part(value, step)
             if (new := self._put(part, rest, new)) is part:
                 return value
-        if record is not None:
-            return record.adapter.fill(value, record.adapter.values(value) | {step: new})
-        if isinstance(value, tuple):
-            return tuple.__new__(type(value), (*value[:step], new, *value[step + 1 :]))
-        if isinstance(value, DictLike):
-            value[self._key(value, step)] = new  # type: ignore[index]
-        elif isinstance(value, dict):
-            dict.__setitem__(value, self._key(value, step), new)
-        else:
-            base_of(value).__setitem__(value, step, new)
-        return value
+        is_keyed = record is None and isinstance(value, DictLike | dict)
+        return with_parts(value, record, {self._key(value, step) if is_keyed else step: new}, _put_item)
 
     # ------------------------------------------------------------------ attributes
 
@@ -474,6 +466,12 @@ def _default(classes: Classes, description: Any) -> Any:
     reader = DetailReader(classes, fields, {"": outline_of(form_of(Any).shape)})
     reader.apply([["field", [""], description]])
     return fields[""]
+
+
+def _put_item(value: Any, key: Any, new: Any) -> None:
+    """Runs no method of a subclass."""
+    base: Any = type(value) if isinstance(value, DictLike) else dict if isinstance(value, dict) else base_of(value)
+    base.__setitem__(value, key, new)
 
 
 def _final(value: Any) -> Any:

@@ -16,24 +16,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from copy import copy as shallow_copy
 from functools import partial
-from itertools import starmap
 from typing import Any, NamedTuple
 
-from raftfast.typed.details.outlines import alternative_for, outline_at, part_of
+from raftfast.typed.details.outlines import outline_at
 from raftfast.typed.values import walk
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form
-from raftfast.typed.values.inner_shapes import shapes_inside
-from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.shapes import ABSENT, DictLike, Refused
-from raftfast.typed.values.singles import is_plain_value
-from raftfast.typed.values.walk_kinds import Kind, Path
 from raftfast.version import since
 
 from . import dispatch
 from .copies import copy_of_constant, copy_without_details, detailed_copy, loses_nothing, plain_copy, written
-from .inspection import Inspection, has_enum, with_keys
+from .hinted_types import with_members
+from .inspection import Inspection
 from .nesting import Recursion, is_tree, recursion_of
 from .plan import Plan
 
@@ -117,7 +112,7 @@ class Assignments:
         if not constants.by_id.keys().isdisjoint(found.first):
             copy = partial(copy_of_constant, self._plan) if self._keeps_details else plain_copy
             value = constants.replace_in(outline, value, copy)
-        return _with_members(outline, value, found)
+        return with_members(outline, value, found)
 
     def _inspected(self, form: Form, value: Any, old: Any) -> Any:
         inspection = Inspection(self._plan, partial(copy_of_constant, self._plan), form.shape, value, old)
@@ -173,54 +168,3 @@ class Assignments:
             return form.encode(value)
         except Refused:
             return b""
-
-
-def _with_members(outline: walk.Outline, value: Any, found: walk.Walk) -> Any:
-    """Puts members of enums in place of equal values, in a valid value that `found` has walked. Returns that value.
-
-    Mutable parts change in place. An immutable one is replaced: it may be in another place too on this member alone.
-    """
-    paths = [path for path, each, _ in found.odd if has_enum(each.shape)]
-    for path, each, _ in found.keyed:
-        key = _key_of(each).shape
-        if any(map(has_enum, (key, *shapes_inside(key)))):
-            paths.append(path)
-    return converted(outline, value, paths) if paths else value
-
-
-def _key_of(outline: walk.Outline) -> Any:
-    return outline.key if outline.kind == Kind.DICT else outline.item
-
-
-def converted(outline: Any, value: Any, paths: list[Path]) -> Any:
-    """Gives some single values in a valid value the types of their hints. A path to a dict or set means its keys."""
-    outline = alternative_for(outline, value)
-    if outline.kind <= Kind.CLOSED:
-        return codec_of(outline.shape).copy(value, MAX_STORED_DEPTH)
-    if () in paths:
-        value = _with_converted_keys(outline, value)
-    inside = defaultdict(list)
-    for path in filter(None, paths):
-        inside[path[0]].append(path[1:])
-    parts = outline.shape.adapter.values(value) if outline.kind == Kind.RECORD else value
-    keys = list(value) if tuple in map(type, inside) else []
-    new = {}
-    for step, rest in inside.items():
-        key = keys[step[0]] if type(step) is tuple else step
-        new[key] = converted(part_of(outline, value, key), parts[key], rest)
-    if outline.kind == Kind.RECORD:
-        return outline.shape.adapter.fill(shallow_copy(value) if is_plain_value(type(value)) else value, parts | new)
-    if isinstance(value, tuple):
-        return tuple.__new__(type(value), starmap(new.get, enumerate(value)))
-    for key, part in new.items():
-        value[key] = part
-    return value
-
-
-def _with_converted_keys(outline: walk.Outline, container: Any) -> Any:
-    keys = []
-    for key in container:
-        found = walk.Walk()
-        found.visit(_key_of(outline), (), key)
-        keys.append(_with_members(_key_of(outline), key, found))
-    return with_keys(container, keys)

@@ -7,12 +7,12 @@ import sys
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import Enum
-from itertools import starmap
 from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any
 
 from raftfast.typed.details.classes import Classes
 from raftfast.typed.details.outlines import alternative_for, part_of
+from raftfast.typed.details.parts import with_parts
 from raftfast.typed.values import walk
 from raftfast.typed.values.shapes import Shape
 from raftfast.typed.values.walk_kinds import SCALARS, Kind
@@ -90,13 +90,7 @@ class Constants:
             inner = part_of(outline, value, step)
             if inner is not None and (replaced := self.replace_in(inner, part, copy)) is not part:
                 new[step] = replaced
-        if new and is_record:
-            return outline.shape.adapter.fill(value, parts | new)
-        if new and isinstance(value, tuple):
-            return tuple.__new__(type(value), starmap(new.get, enumerate(value)))
-        for step, replaced in new.items():
-            value[step] = replaced
-        return value
+        return with_parts(value, outline.shape if is_record else None, new) if new else value
 
     def _roots(self) -> Iterator[Any]:
         """Yields the values of the modules and of their classes, and the defaults of their functions."""

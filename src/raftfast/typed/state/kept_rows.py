@@ -26,9 +26,9 @@ from raftfast.typed.values.shapes import Refused
 from raftfast.typed.values.walk_kinds import Kind
 from raftfast.version import since
 
-from .assignments import converted
 from .caches import Caches
 from .copies import copy_of_constant, plain_copy
+from .hinted_types import converted
 from .inspection import Inspection
 from .kept_causes import KeptWatch, special_container
 from .nesting import Recursion, is_tree, recursion_of
