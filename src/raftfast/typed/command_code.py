@@ -99,9 +99,7 @@ def _commands_of(state: State) -> _Commands:
 def _read(state: State) -> _Commands:
     plan = state._inner.plan
     commands = {name: inspect.getattr_static(type(state), name) for name in plan.methods}
-    methods = [method for each in commands.values() for method in each.sources.values()]
-    files = Files(type(state), methods)
-    reach = Reach(files, [each.function for each in methods], commands, plan.hints)
+    files, reach = _reached(state, commands)
     search = Search(files, plan.hints, Command)
     found = _Commands({name: {} for name in commands}, {}, Parts(), Parts())
     for name, command in commands.items():
@@ -122,10 +120,26 @@ def _read(state: State) -> _Commands:
                 )
     for source, scope in reach.functions.items():
         with files.attempt("the classes that a command makes"):
-            plan.late_classes.modules.update(modules_of(source, scope))
+            plan.late_classes.modules.update(modules_of(source.imports, scope))
             plan.late_classes.recipes += recipes_of(source, scope)
+    for node, scope in reach.late_imports.items():
+        with files.attempt("the modules that a command imports"):
+            plan.late_classes.modules.update(modules_of([node], scope))
     reach.close()
     return found
+
+
+def _reached(state: State, commands: Mapping[str, Any]) -> tuple[Files, Reach]:
+    """Reads the program until that runs no lazy import, so that the result is the same whichever had run before."""
+    methods = [method for each in commands.values() for method in each.sources.values()]
+    has_warned = False
+    while True:
+        files = Files(type(state), methods, has_warned=has_warned)
+        reach = Reach(files, [each.function for each in methods], commands, state._inner.plan.hints)
+        if not files.is_outdated:
+            return files, reach
+        reach.close()
+        has_warned = files.has_warned
 
 
 def refuse_nondeterministic(state: State) -> list[str]:

@@ -126,7 +126,7 @@ class Classes:
         if self._named[key] is None:
             raise Unreadable(
                 f"has a value of the class {shown(name)}, which this program has not defined (define it in a module "
-                "that the program imports)"
+                "that the program imports, without `lazy`)"
             )
         return self._named[key]
 

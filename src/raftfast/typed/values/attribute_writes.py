@@ -9,13 +9,17 @@ import ast
 import builtins
 import copy
 import inspect
+import logging
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from enum import Enum, auto
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from raftfast.errors import describe
+
 from .definitions import definition_of
+from .lazy_imports import resolve
 from .own_code import is_library
 
 _CHANGING_FUNCTIONS = {"next", "heappush", "heappop", "heappushpop", "heapreplace", "insort", "insort_left"}
@@ -30,6 +34,8 @@ _DISPLAYS: dict[type, type] = {
     **dict.fromkeys((ast.Set, ast.SetComp), set),
     ast.GeneratorExp: Iterator,
 }
+
+_log = logging.getLogger("raftfast.node")
 
 
 class Origin(NamedTuple):
@@ -130,12 +136,21 @@ class Method(ast.NodeVisitor):
                         self.function.__code__.co_freevars.index(name)
                     ].cell_contents
             case ast.Name(name) if name not in self._origins:
+                self._import(self.function.__globals__, name)
                 return self.function.__globals__.get(name, vars(builtins).get(name))
             case ast.Subscript(generic):
                 return self._resolved(generic)
             case ast.Attribute(outer, name) if issubclass(type(found := self._resolved(outer)), type | ModuleType):
+                if type(found) is ModuleType:
+                    self._import({"module": found}, "module", name)
                 return inspect.getattr_static(found, name, None)
         return None
+
+    def _import(self, names: dict[str, Any], *path: str) -> None:
+        try:
+            resolve(names, path)
+        except Exception as error:  # the method may never run, and the data must open anyway
+            _log.info("%s needs a lazy import, which raises %s", self.function.__qualname__, describe(error))
 
     # ------------------------------------------------------------------ values
 

@@ -1,4 +1,4 @@
-"""The files of the program's own modules. Reading one imports nothing."""
+"""The files of the program's own modules. Only `Files.resolve` imports anything."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from raftfast.errors import describe
+from raftfast.typed.values.lazy_imports import resolve
 from raftfast.typed.values.own_code import is_library
 
 from .scopes import Bindings, bindings_of
@@ -123,14 +124,16 @@ class Scope:
 class Files:
     """The program of one `State` class: the files of its commands, and the modules that are in no library."""
 
-    def __init__(self, state: type, methods: Iterable[Body]) -> None:
+    def __init__(self, state: type, methods: Iterable[Body], *, has_warned: bool = False) -> None:
         self.state = state
         self._by_name: dict[str, Scope | None] = {}
         self._by_path: dict[str, Scope] = {}
         self._inner: dict[ast.AST, Scope] = {}
         self._functions: dict[ast.AST, Function] = {}
         self._members: dict[ast.ClassDef, Bindings] = {}
-        self._has_warned = False
+        self.has_warned = has_warned
+        self.is_outdated = False
+        """Whether a lazy import has run. It may have loaded a file that is read already, or added to a table."""
         for method in methods:
             with self.attempt("a whole file"):
                 if method.lines:  # a command's file counts wherever it is, also if `sys.modules` lacks it
@@ -147,7 +150,7 @@ class Files:
             self.warn(part, error)
 
     def warn(self, part: str, error: Exception) -> None:
-        if not self._has_warned:
+        if not self.has_warned:
             _log.warning(
                 "the commands of %s are checked for nondeterminism and for changes without %s, and perhaps "
                 "without other parts: reading it raised %s",
@@ -155,7 +158,13 @@ class Files:
                 part,
                 describe(error),
             )
-        self._has_warned = True
+        self.has_warned = True
+
+    def resolve(self, scope: Scope, path: tuple[str, ...]) -> None:
+        """Runs the lazy imports on a path that begins with a global."""
+        if scope.outer is None:
+            with self.attempt(f"`{'.'.join(path)}`"):
+                self.is_outdated |= resolve(scope.file.loaded, path)
 
     def is_own(self, definition: Any) -> bool:
         """Takes a function or a class."""

@@ -88,6 +88,8 @@ class Reach:
         self._state_classes: dict[ast.ClassDef, Scope] = {}
         self.functions: dict[Function, Scope] = {}
         """All functions that a command reaches."""
+        self.late_imports: dict[ast.Import | ast.ImportFrom, Scope] = {}
+        """The imports that a command reaches at the top of modules which are not loaded yet. They may be lazy."""
         self._implicit = _Step(())
         with files.attempt("the class of the state"):
             self._add_state(commands)
@@ -160,6 +162,7 @@ class Reach:
         if not path:  # the module itself is passed on
             step.next.update(self._step(Reach._name, scope, (each,)) for each in scope.bindings)
         else:
+            self._files.resolve(scope, path)
             step.next.add(self._step(Reach._binding, scope, path[0]))
             self._imports(step, path[0], next_places(self._files, scope, path))
 
@@ -216,6 +219,8 @@ class Reach:
             elif not isinstance(node, ast.Import | ast.ImportFrom):
                 step.add(name, text_of(node) + "?" * scope.file.is_replaced)
                 self._expressions(step, scope, [node], members)
+            elif not scope.file.loaded:
+                self.late_imports[node] = scope
 
     def _function(self, step: _Step, scope: Scope, function: Function, name: str) -> None:
         self.functions[function] = scope

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import symtable
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from raftfast.typed.values.late_classes import Recipe
@@ -21,9 +21,9 @@ _MAKERS = frozenset(
 _UNNAMED = "_raftfast_class"
 
 
-def modules_of(function: Function, scope: Scope) -> Iterator[str]:
-    """Yields the modules that a function imports."""
-    for node in function.imports:
+def modules_of(imports: Iterable[ast.Import | ast.ImportFrom], scope: Scope) -> Iterator[str]:
+    """Yields the modules that some statements import."""
+    for node in imports:
         if isinstance(node, ast.Import):
             yield from (each.name for each in node.names)
         elif module := scope.file.module_of(node):
