@@ -108,7 +108,7 @@ def _read(state: State) -> _Commands:
             found.methods[name][version] = _Method(
                 found.parts.add(digests.source),
                 found.first_form.add(digests.first_form),
-                min(digests.first_form.get(BODY, ()), default=None),
+                digests.first_body,
                 constants,
                 enum_orders(state, digests.source),
             )

@@ -30,6 +30,9 @@ BODY = "its body"
 _ANY = "*"
 """Stands for the name in a computed `getattr`."""
 
+_NOT_LAZY = "is_lazy(0)"
+"""The text of each import has that field. The digests that were recorded before Python 3.15 lack it."""
+
 _PLAIN_DECORATORS = frozenset({"property", "setter", "deleter", "cached_property", "staticmethod", "classmethod"})
 
 
@@ -39,6 +42,8 @@ class Digests(NamedTuple):
     source: dict[str, list[int]]
     first_form: dict[str, set[int]]
     """The digests that raftfast 0.18 may have recorded for the same source."""
+    first_body: int | None
+    """The one that it has for the body under a Python before 3.15."""
 
 
 class _Step:
@@ -57,8 +62,7 @@ class _Step:
         """The plain methods, if the part is a class."""
 
     def add(self, name: str, text: str) -> None:
-        text = text.replace("is_lazy(0)", "")  # the digests that older Pythons have recorded lack that field
-        self.digests[name] = digest_of(f"{self.digests.get(name, '')}{text}")
+        self.digests[name] = digest_of(f"{self.digests.get(name, '')}{text.replace(_NOT_LAZY, '')}")
 
 
 def _is_plain_method(node: ast.AST) -> bool:
@@ -119,7 +123,8 @@ class Reach:
             if step.methods is not None:  # a new method may override another
                 used = sorted(name for name, each in step.methods.items() if each in reached)
                 source[f"the methods of {step.key[-1]}"].append(digest_of(" ".join(used)))
-        return Digests(dict(source), dict(first_form))
+        bodies = (digest for name, digest in self._step(Reach._command, method).first_form if name == BODY)
+        return Digests(dict(source), dict(first_form), next(bodies, None))
 
     def close(self) -> None:
         """Frees the syntax trees at once. The steps form cycles, and the collector may be off."""
@@ -229,8 +234,9 @@ class Reach:
         decorators = [each for each in node.decorator_list if not is_command_decorator(each)]
         has_asserts = __debug__ and any(isinstance(each, ast.Assert) for each in function.statements)
         step.add(name, text_of(decorators) + function.text(lines) + "!" * has_asserts + "?" * scope.file.is_replaced)
+        text = function.text(reports_in(function))
         for each in {name, node.name} if name != BODY else [name]:
-            step.first_form.append((each, digest_of(function.text(reports_in(function)))))
+            step.first_form += (each, digest_of(text.replace(_NOT_LAZY, ""))), (each, digest_of(text))
         for at, default in function.defaults.items():
             part = f"the default of argument {at} of {'it' if name == BODY else name}"
             step.add(part, text_of(default))
