@@ -340,7 +340,7 @@ def methods_of(kind: type) -> tuple[list[Method], set[str]]:
     """
     methods: list[Method] = []
     unread: set[str] = set()
-    replaced: set[str] = set()
+    replaced = {"__annotate__", "__annotate_func__"}  # they compute the hints, and are no methods
     for base in kind.__mro__:
         for name, part in () if is_library(base.__module__, kind) else list(vars(base).items()):
             functions = [] if name in replaced else _functions_in(part)
