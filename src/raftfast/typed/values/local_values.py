@@ -36,6 +36,7 @@ _NEEDED_ARGUMENTS = {
     ("time", "ctime"): 1,
     ("time", "asctime"): 1,
     ("random", "Random"): 1,
+    ("uuid", "uuid8"): 3,
     ("django.utils.timezone", "localtime"): 1,
     ("django.utils.timezone", "localdate"): 1,
     ("bson.objectid", "ObjectId"): 1,
