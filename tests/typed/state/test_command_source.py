@@ -360,6 +360,21 @@ def test_only_a_change_of_behaviour_counts(shop, changes: dict[str, Any], part: 
     assert new.changes_since(old.text) == []
 
 
+@pytest.mark.parametrize(("fees", "parts"), [("tea=2 pen=1", []), ("pen=1 tea=3", ["FEES"])])
+def test_values_in_a_frozendict_count_but_not_their_order(shop, monkeypatch, fees: str, parts: list[str]) -> None:
+    top = "FEES = frozendict(each.split('=') for each in os.environ['TEST_FEES'].split())"
+    monkeypatch.setenv("TEST_FEES", "pen=1 tea=2")
+    old = code_of(shop("return FEES[name]", top=top))
+    monkeypatch.setenv("TEST_FEES", fees)
+    assert [each.part for each in code_of(shop("return FEES[name]", top=top)).changes_since(old.text)] == parts
+
+
+def test_edit_of_a_function_that_only_a_frozendict_holds_is_a_change(shop) -> None:
+    top = "def on_sale(): return {}\nRULES = frozendict(sale=vars()['on_sale'])"
+    old, new = (code_of(shop("return RULES[name]()", top=top.format(price))) for price in (1, 2))
+    assert [each.part for each in new.changes_since(old.text)] == ["on_sale"]
+
+
 def test_values_of_a_process_in_defaults_and_log_lines_are_no_change(shop) -> None:
     body = "if WORKER > 1: logging.debug('%d', WORKER)\nreturn n"
     old, new = (code_of(shop(body, default="WORKER", top="WORKER = random.random()")) for _ in range(2))

@@ -549,11 +549,18 @@ def test_record_that_holds_a_constant_stays_shared_on_all_members() -> None:
 
 @pytest.mark.parametrize(
     "settings",
-    [SimpleNamespace(tags=["a"]), User(tags=["a"]), Model(tags=["a"]), Attrs(["a"]), MappingProxyType({"tags": ["a"]})],
+    [
+        SimpleNamespace(tags=["a"]),
+        User(tags=["a"]),
+        Model(tags=["a"]),
+        Attrs(["a"]),
+        MappingProxyType({"tags": ["a"]}),
+        frozendict(tags=["a"]),
+    ],
 )
 def test_constant_inside_settings_is_copied(monkeypatch: pytest.MonkeyPatch, settings: Any) -> None:
     monkeypatch.setitem(globals(), "SETTINGS", settings)
-    tags = "SETTINGS['tags']" if isinstance(settings, MappingProxyType) else "SETTINGS.tags"
+    tags = "SETTINGS['tags']" if isinstance(settings, MappingProxyType | frozendict) else "SETTINGS.tags"
     state = after(state_with(a=list[str]), f"s.a = {tags}; s.a.append('b')")
     assert (eval(tags), state.a) == (["a"], ["a", "b"])
 

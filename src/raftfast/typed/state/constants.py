@@ -19,7 +19,7 @@ from raftfast.typed.values.walk_kinds import SCALARS, Kind
 
 _LIBRARIES = ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
 
-_HOLDERS = (SimpleNamespace, MappingProxyType, Enum)
+_HOLDERS = (SimpleNamespace, MappingProxyType, frozendict, Enum)
 _RECORD_MARKS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "__pydantic_post_init__")
 """These classes and records are searched too, because a program keeps its settings in them."""
 

@@ -100,6 +100,8 @@ def definitions_in(files: Files, value: Any) -> list[Any]:
             parts = [each for name, each in attributes if type(each) in (dict, list) and not name.startswith("__")]
         elif issubclass(kind, dict):
             parts = dict.values(value)
+        elif issubclass(kind, frozendict):
+            parts = frozendict.values(value)
         elif base := next((each for each in (list, tuple, set, frozenset, deque) if issubclass(kind, each)), None):
             parts = base.__iter__(value)
         elif kind in (MethodType, partial):

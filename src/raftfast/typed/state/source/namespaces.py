@@ -28,7 +28,16 @@ _CACHED = type(cache(print))
 
 
 def is_constant(value: object) -> bool:
+    if type(value) is frozendict:
+        return all(map(is_constant, value.items()))
     return type(value) in _CONSTANTS or (type(value) is tuple and all(map(is_constant, value)))
+
+
+def in_order(constant: object) -> object:
+    """Sorts the items of each `frozendict`. One that was made from a set has another order in each process."""
+    if type(constant) is frozendict:
+        return sorted(map(in_order, constant.items()), key=repr)
+    return tuple(map(in_order, constant)) if type(constant) is tuple else constant
 
 
 class Namespace:

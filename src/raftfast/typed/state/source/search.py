@@ -20,7 +20,7 @@ from raftfast.typed.values.local_values import is_chance, is_local, is_local_cal
 
 from .counters import asides_in, assignments_in, is_counter_at
 from .files import Files, is_function
-from .namespaces import SELF, Namespace, is_constant
+from .namespaces import SELF, Namespace, in_order, is_constant
 from .recipes import lost_values_in
 from .reports import reports_in, timings_in, unread_in
 from .set_order import SetOrder
@@ -195,7 +195,7 @@ class Search:
     def _search_value(self, summary: _Summary, node: ast.Name | ast.Attribute, value: object) -> None:
         name = last_name_of(node)
         if name.isupper() and is_constant(value):
-            summary.constants[name] = repr(value)
+            summary.constants[name] = repr(in_order(value))
         elif not (value is SELF or isinstance(value, type | ModuleType)):
             self._follow(summary, value, isinstance(node, ast.Attribute) and hasattr(self._files.state, name))
 
