@@ -5,9 +5,8 @@ from __future__ import annotations
 import math
 from datetime import timedelta
 from numbers import Real
-from typing import TypeAlias
 
-Duration: TypeAlias = float | timedelta
+Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, fields
-from typing import TypeVar, dataclass_transform
+from typing import dataclass_transform
 
 DIAL_TIMED_OUT = "no connection in time"
 """The reason of a dial that ran out of time. The next dial gets more (PROTOCOL 1.1)."""
@@ -60,11 +60,8 @@ class Role(enum.Enum):
     LEADER = "leader"
 
 
-_Class = TypeVar("_Class")
-
-
 @dataclass_transform(frozen_default=True)
-def _message(cls: type[_Class]) -> type[_Class]:
+def _message[Class](cls: type[Class]) -> type[Class]:
     """Makes a class of messages. Type checkers refuse changes of a message.
 
     They are not refused at run time, because creating an instance of a frozen dataclass takes five times as long.

@@ -8,9 +8,6 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
 @lru_cache(maxsize=1024)
@@ -23,9 +20,9 @@ def source_of(ip: str) -> str:
     return ip if address.version == 4 else str(ipaddress.IPv6Address(int(address) >> 64 << 64))
 
 
-def choose_victim(links: Iterable[_T], ip_of: Callable[[_T], str]) -> _T:
+def choose_victim[T](links: Iterable[T], ip_of: Callable[[T], str]) -> T:
     """Returns the oldest link of the source that has the most links. `links` begins with the oldest."""
-    by_source: dict[str, list[_T]] = {}
+    by_source: dict[str, list[T]] = {}
     for link in links:
         by_source.setdefault(source_of(ip_of(link)), []).append(link)
     return max(by_source.values(), key=len)[0]

@@ -6,9 +6,7 @@ import asyncio
 import math
 from collections.abc import Callable
 from contextvars import Context
-from typing import Any, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any
 
 _LATE = object()
 """The result of a future whose time is over. The node may keep the future, and an error would keep its caller."""
@@ -24,7 +22,7 @@ class Timeouts:
         self._shared_timer: asyncio.TimerHandle | None = None
         self._due = math.inf
 
-    async def wait(self, future: asyncio.Future[_T], deadline: float, give_up: Callable[[], Exception]) -> _T:
+    async def wait[T](self, future: asyncio.Future[T], deadline: float, give_up: Callable[[], Exception]) -> T:
         """Returns the result of `future`. Raises `give_up()` if it is not done at `deadline`, by the loop's clock."""
         self._without_timer[future] = deadline
         if deadline < self._due:

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from functools import partial
 from traceback import format_exception
-from typing import Any, TypeVar
+from typing import Any
 
 from raftfast.errors import (
     Busy,
@@ -28,7 +28,6 @@ from .tasks import KeptTask, Log, start_task
 
 __all__ = ["NODE_LOG", "RETRY_PAUSE", "Errands", "Failures", "Log", "repeat", "repeat_until", "run_until", "until_done"]
 
-_T = TypeVar("_T")
 
 RETRY_PAUSE = 0.5
 """Seconds until a command that failed is tried again."""
@@ -104,7 +103,7 @@ async def repeat(what: str, step: Callable[[], Awaitable[bool | None]], pause: f
             failures.note(error)
 
 
-async def until_done(what: str, call: Callable[[], Awaitable[_T]], log: Log = NODE_LOG) -> _T:
+async def until_done[T](what: str, call: Callable[[], Awaitable[T]], log: Log = NODE_LOG) -> T:
     """Returns the result of `call`. Calls it again after errors that pass, and raises all others.
 
     A call that has failed may still take effect, so a second one must do no harm.

@@ -11,9 +11,6 @@ import os
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
-
-_Result = TypeVar("_Result")
 
 _SPARES = 16
 """Enough for a snapshot in each direction, the next log file, and a link in each direction to a few members."""
@@ -43,7 +40,7 @@ def release() -> None:
             os.close(_spares.pop())
 
 
-def use(call: Callable[[], _Result]) -> _Result:
+def use[Result](call: Callable[[], Result]) -> Result:
     """Returns the result of `call`, which opens a descriptor. Frees one of the reserve if none is left."""
     while True:
         try:

@@ -7,23 +7,21 @@ import logging
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from traceback import format_exception
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
-_T = TypeVar("_T")
-
-Log: TypeAlias = Callable[[int, str], object]
+type Log = Callable[[int, str], object]
 
 _RESTART_PAUSE = 1.0
 """Seconds until a task that has ended is started again."""
 
 
-def start_task(
-    work: Coroutine[Any, Any, _T],
+def start_task[T](
+    work: Coroutine[Any, Any, T],
     loop: asyncio.AbstractEventLoop | None = None,
     *,
     name: str | None = None,
     context: Context | None = None,
-) -> asyncio.Task[_T]:
+) -> asyncio.Task[T]:
     """Does `loop.create_task`, but the coroutine never begins before this call has returned.
 
     With `asyncio.eager_task_factory` it would: before the caller has stored the task, or in the middle of a turn.
@@ -34,12 +32,14 @@ def start_task(
     return asyncio.Task(work, loop=loop, name=name, context=context)
 
 
-def start_for_program(work: Callable[[], Coroutine[Any, Any, _T]], loop: asyncio.AbstractEventLoop) -> asyncio.Task[_T]:
+def start_for_program[T](
+    work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEventLoop
+) -> asyncio.Task[T]:
     """Does `start_task` for a task that calls a function of the program, which may rely on its own task factory."""
     if loop.get_task_factory() is None:
         return loop.create_task(work())
 
-    async def begin_later() -> _T:
+    async def begin_later() -> T:
         await asyncio.sleep(0)  # the factory may be eager
         return await work()
 

@@ -16,21 +16,18 @@ import weakref
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from functools import partial
-from typing import Any, ParamSpec, TypeAlias, TypeVar
+from typing import Any
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
-
-NewWorker: TypeAlias = Callable[[str], Executor]
+type NewWorker = Callable[[str], Executor]
 """Creates a worker. The argument is the name of its thread."""
 
 
-def in_own_thread(name: str, call: Callable[[], _T]) -> Future[_T]:
+def in_own_thread[T](name: str, call: Callable[[], T]) -> Future[T]:
     """Runs `call` in a new thread, which does not keep the process from ending. Returns a future for its result.
 
     Needs a running event loop. Cancelling the future does not end the call.
     """
-    answer: Future[_T] = Future()
+    answer: Future[T] = Future()
     answer.set_running_or_notify_cancel()  # from now on, a caller that gives up does not cancel it for the others
 
     def run() -> None:
@@ -71,9 +68,9 @@ class DaemonWorker(Executor):
         self._thread = threading.Thread(target=_serve, args=[self._jobs, alive], name=name, daemon=True, context=empty)
         self._thread.start()
 
-    def submit(self, work: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
+    def submit[**P, T](self, work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Queues a job. Raises RuntimeError after `shutdown`."""
-        future: Future[_T] = Future()
+        future: Future[T] = Future()
         with self._guard:
             if self._is_shut_down:
                 raise RuntimeError("the worker has ended")

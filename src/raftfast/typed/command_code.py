@@ -7,7 +7,7 @@ import inspect
 import json
 import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from raftfast.runtime.divergence.interfaces import Code, CodeChange
 from raftfast.statemachine import StateMachine
@@ -19,8 +19,6 @@ from .spare import spare_maker
 from .state.enum_orders import enum_orders, reordered
 from .state.source import BODY, Files, Parts, Reach, Search, differing, digest_of, modules_of, recipes_of
 from .state.state import Command, State
-
-_T = TypeVar("_T")
 
 _Keys = Callable[[], Sequence[bytes]]
 
@@ -159,7 +157,7 @@ def check_deterministic(state: State) -> None:
         raise TypeError("\n".join(refusals.values()))
 
 
-def _at_version(methods: Mapping[str, _T], version: int) -> _T:
+def _at_version[T](methods: Mapping[str, T], version: int) -> T:
     later = [int(each) for each in methods if each and int(each) > version]
     return methods[str(min(later)) if later else ""]
 

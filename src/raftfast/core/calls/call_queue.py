@@ -9,7 +9,7 @@ import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress, repeat
-from typing import Any, TypeAlias
+from typing import Any
 
 from raftfast.core.orders import Answer
 from raftfast.errors import RaftError, partly_applied
@@ -18,7 +18,7 @@ from raftfast.hot import batch as hot_batch
 from .capacity import free_capacity
 from .pending import ClientSession
 
-Deadlines: TypeAlias = dict[Any, float]
+type Deadlines = dict[Any, float]
 """When the `timeout` of each submitted command ends, by its future. A command is removed only when it is sent."""
 
 WITHDRAWN = -math.inf

@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import wraps
 from traceback import clear_frames
-from typing import TypeVar, cast
-
-_Function = TypeVar("_Function", bound=Callable[..., object])
+from typing import cast
 
 
-def hides_variables(function: _Function) -> _Function:
+def hides_variables[Function: Callable[..., object]](function: Function) -> Function:
     """Decorates a function that gets or reads a secret. Its errors keep their traceback, without the variables."""
 
     @wraps(function)
@@ -22,4 +20,4 @@ def hides_variables(function: _Function) -> _Function:
             clear_frames(error.__traceback__)
             raise
 
-    return cast(_Function, call)
+    return cast(Function, call)

@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from raftfast.errors import ConfigError
 from raftfast.runtime.threads import in_own_thread
@@ -16,26 +15,25 @@ from .secret_frames import hides_variables
 CHECK_INTERVAL = 10.0
 """Seconds between two checks of the files."""
 
-_T = TypeVar("_T")
 _log = logging.getLogger("raftfast.node")
 
 
-class Watched(Generic[_T]):
+class Watched[T]:
     """The parsed content of some files. `now` is the result of the last successful `read`.
 
     `read` runs in a thread of its own. It may raise ConfigError or OSError if the files can't be used. The constructor
     reads the files: it blocks, and raises ConfigError.
     """
 
-    now: _T
+    now: T
 
-    def __init__(self, files: Sequence[Path], read: Callable[[], _T]) -> None:
+    def __init__(self, files: Sequence[Path], read: Callable[[], T]) -> None:
         self._files = files
         self._read = read
         self._seen: list[bytes] | None = None
         self._reload()
 
-    async def change(self) -> _T:
+    async def change(self) -> T:
         """Waits until the content changes and returns it. Waits forever if there are no files.
 
         Ignores files that can't be used, and logs each new fault once.
@@ -51,7 +49,7 @@ class Watched(Generic[_T]):
                 if str(error) != last_fault:
                     last_fault = str(error)
                     _log.warning("%s; the previous content stays in use", last_fault)
-        forever: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
+        forever: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         return await forever
 
     @hides_variables

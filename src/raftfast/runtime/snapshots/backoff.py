@@ -9,7 +9,6 @@ import math
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from raftfast.core.member import Member
 from raftfast.core.severity import WARNING
@@ -18,12 +17,10 @@ from raftfast.runtime.disk_space import DiskSpace
 from raftfast.runtime.log_messages import NodeLog
 from raftfast.runtime.storage import Storage
 
-_T = TypeVar("_T")
-
 _MIN_DELAY = 1.0
 
 
-def result_or_error(storage: Storage, work: Callable[[], _T]) -> _T | Exception:
+def result_or_error[T](storage: Storage, work: Callable[[], T]) -> T | Exception:
     """Returns the result of `work`, or its error if the node can go on. That includes any error of `snapshot()`."""
     try:
         return work()

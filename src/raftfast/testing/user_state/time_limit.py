@@ -10,12 +10,8 @@ import signal
 import threading
 from collections.abc import Callable
 from types import FrameType
-from typing import ParamSpec, TypeVar
 
 from .comparison import MachineFault
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 SECONDS = 5.0
 
@@ -38,7 +34,7 @@ class TimeLimit:
             signal.signal(signal.SIGVTALRM, _interrupt)
             self._thread = threading.get_ident()
 
-    def run(self, function: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def run[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls a function. Raises Interrupted in it after `SECONDS`, and again if it catches that."""
         if self._thread != threading.get_ident():
             return function(*args, **kwargs)

@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from traceback import walk_tb
 from types import FrameType
-from typing import TypeVar
 
 from raftfast.errors import LeaseLost
 from raftfast.runtime.libraries import TaskScope, join_task
@@ -23,15 +22,13 @@ from raftfast.runtime.tasks import start_for_program
 
 from .leases import Held
 
-_H = TypeVar("_H", bound=Held)
-
 _CLEAN_UP_TIMEOUTS = 3
 """Node timeouts for which a cancelled scope of anyio lets a function clean up. A last write needs no longer."""
 
 _log = logging.getLogger("raftfast.node")
 
 
-async def call_in_task(title: str, function: Callable[[_H], Awaitable[object]], held: _H) -> None:
+async def call_in_task[H: Held](title: str, function: Callable[[H], Awaitable[object]], held: H) -> None:
     """Calls `function(held)` from the body of `held`. Raises its error, or RuntimeError if only its task is cancelled.
 
     If the lease is lost, raises CancelledError or LeaseLost, however the function ends. `title` names it in logs.

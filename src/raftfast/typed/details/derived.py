@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from raftfast.typed.values import walk
 from raftfast.typed.values.hints import MAX_STORED_DEPTH
@@ -15,7 +15,7 @@ from .chains import ChainDescriber
 from .classes import Classes
 from .describing import NO_DATA, Describer
 
-Attributes: TypeAlias = dict[tuple[Path, str], Any]
+type Attributes = dict[tuple[Path, str], Any]
 """The descriptions of attributes, by the path of their record and their name."""
 
 

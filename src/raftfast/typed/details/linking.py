@@ -6,11 +6,11 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from graphlib import TopologicalSorter
 from operator import itemgetter
-from typing import Any, TypeAlias, final
+from typing import Any, final
 
 from raftfast.typed.values.walk_kinds import SCALARS
 
-Fill: TypeAlias = Callable[[list[Any]], Any]
+type Fill = Callable[[list[Any]], Any]
 """Gives a mutable value exactly these parts, or makes an immutable one of them. Returns the value."""
 
 _MAX_REHASHES = 16

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from enum import Enum
 from itertools import chain, compress, count, islice, repeat
 from operator import is_not, itemgetter
-from typing import Any, TypeAlias
+from typing import Any
 
 from raftfast.typed.values import walk
 from raftfast.typed.values.hints import MAX_STORED_DEPTH
@@ -25,7 +25,7 @@ from .derived import Constant, Derived
 from .describing import NO_DATA, Describer, Undescribable, attributes_of_subclass, base_of
 from .outlines import part_of
 
-Detail: TypeAlias = tuple[Any, ...]
+type Detail = tuple[Any, ...]
 
 _DEPTH = MAX_STORED_DEPTH + 1
 

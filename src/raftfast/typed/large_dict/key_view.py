@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, KeysView, Set
 from typing import Any, NoReturn
 
-from .row_types import K
 
-
-class dict_keys(KeysView[K]):
+class dict_keys[K](KeysView[K]):
     """A view of the index. It has the name of a dict's view, because the text of an error is the result of a command.
 
     It has no `mapping`, because the index has no values.

@@ -10,23 +10,22 @@ import threading
 import weakref
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Generic, TypeAlias
 
 from raftfast.errors import LOCAL_ERRORS, TimedOut
 from raftfast.typed.values import walk
 from raftfast.typed.values.shapes import Refused
 
 from .references import deep_copy
-from .row_types import Kept, RowFormat, V
+from .row_types import Kept, RowFormat
 
 MAX_WAIT_SECONDS = 10.0
 """A reader gives up after this time, because it may hold a lock that the command needs, such as that of `logging`."""
 
-_Frozen: TypeAlias = bytes | tuple[V]
+type _Frozen[V] = bytes | tuple[V]
 """The text of a value, or a copy if the text would lose something."""
 
 
-class Guard(Generic[V]):
+class Guard[V]:
     """The lock of one `LargeDict`. A reader takes it with `with`."""
 
     def __init__(self, row_format: RowFormat) -> None:
@@ -91,7 +90,7 @@ class Guard(Generic[V]):
         return frozen[0]
 
 
-class View(Generic[V]):
+class View[V]:
     """Gives the loops that began between two commands the kept rows of that moment."""
 
     def __init__(self, guard: Guard[V]) -> None:

@@ -8,9 +8,7 @@ from collections import Counter, deque
 from contextlib import suppress
 from copy import copy, deepcopy
 from inspect import ismemberdescriptor
-from typing import Any, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any
 
 CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 
@@ -49,7 +47,7 @@ def held_parts(values: dict[Any, Any], key: Any, known: int, opened: tuple[type,
     return parts_of(held, opened)[0]
 
 
-def deep_copy(value: _T, opened: tuple[type, ...]) -> _T:
+def deep_copy[T](value: T, opened: tuple[type, ...]) -> T:
     """Returns a deep copy. If a part can't be copied, such as a lock, only those of the `opened` classes are."""
     parts, references = parts_of([value], opened)
     references[id(value)] += 1
@@ -62,7 +60,7 @@ def deep_copy(value: _T, opened: tuple[type, ...]) -> _T:
         return _copied(value, records, {each: part for each, part in parts.items() if not isinstance(part, opened)})
 
 
-def _copied(value: _T, records: list[Any], memo: dict[int, Any]) -> _T:
+def _copied[T](value: T, records: list[Any], memo: dict[int, Any]) -> T:
     """Copies these records one by one. `deepcopy` would recurse along a chain, and hash empty records in a cycle."""
     memo |= {id(each): copy(each) for each in records}
     places = [place for each in reversed(records) for place in _places(each, memo[id(each)])]

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable
-from typing import TypeAlias
 
 from . import rows
 
-Sums: TypeAlias = tuple[int, int, int]
+type Sums = tuple[int, int, int]
 """The number of rows, the sum of their terms, and the sum of the running totals of these. The last two have 64 bits.
 
 The term of a row is the square of its CRC-32, because two changes could cancel in a plain sum. Only the last figure

@@ -14,7 +14,7 @@ from copy import copy as shallow_copy
 from enum import Enum
 from functools import cache, partial
 from itertools import starmap
-from typing import Any, TypeAlias
+from typing import Any
 
 from raftfast.typed.details.outlines import outline_of
 from raftfast.typed.values import walk
@@ -27,10 +27,10 @@ from raftfast.typed.values.walk_kinds import Kind
 from .nesting import is_endless
 from .plan import Plan
 
-_Change: TypeAlias = Callable[[], Any] | None
+type _Change = Callable[[], Any] | None
 """Makes the replacements in a value, and returns it or what takes its place. None if there are none."""
 
-_Way: TypeAlias = tuple[object, ...]
+type _Way = tuple[object, ...]
 """`_IN_KEY` inside a key; and in an endless value, the hinted classes of the enclosing records."""
 
 _IN_KEY = "keys()"

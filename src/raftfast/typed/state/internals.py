@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
 from dataclasses import dataclass
 from threading import get_ident as ident_before_patch
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol
 
 from raftfast.errors import (
     CommandFailed,
@@ -32,14 +32,12 @@ from .kept_rows import KeptRows
 from .own_errors import MARK, OwnErrors
 from .plan import ClusterSchema, Plan
 
-Submit: TypeAlias = Callable[[bytes], Awaitable[bytes | None]]
-SubmitMany: TypeAlias = Callable[[list[bytes]], Awaitable[list[bytes | CommandFailed | None]]]
+type Submit = Callable[[bytes], Awaitable[bytes | None]]
+type SubmitMany = Callable[[list[bytes]], Awaitable[list[bytes | CommandFailed | None]]]
 
 _MAX_PART_CALLS = 4096
 _MAX_PART_BYTES = 1 << 20
 """The size of the parts in which `call_many` encodes and proposes its commands. Other tasks run in between."""
-
-_R_co = TypeVar("_R_co", covariant=True)
 
 
 class _Command(Protocol):
@@ -54,7 +52,7 @@ class _Command(Protocol):
 
 
 @dataclass(slots=True)
-class Call(Generic[_R_co]):
+class Call[R]:
     """A command with its arguments, for `Node.call_many`. Made by `Command.call`."""
 
     command: _Command

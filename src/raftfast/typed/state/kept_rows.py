@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from raftfast.typed.details.derived import Derived, LiveRecords
 from raftfast.typed.details.outlines import outline_at
@@ -35,7 +35,7 @@ from .nesting import Recursion, is_tree, recursion_of
 from .plan import ClusterSchema, Plan
 from .sharing import Sharing
 
-_RowPages: TypeAlias = RowPages[Any, Any]
+type _RowPages = RowPages[Any, Any]
 
 _MAX_FREE_REVIEWS = 16
 """After each review that has made a text, a command does another one, up to so many."""

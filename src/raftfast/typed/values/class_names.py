@@ -6,7 +6,7 @@ A value outside a union is stored without the name of its class, and a tree has 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from .builtin_types import Flags
 from .records import RecordShape
@@ -16,7 +16,7 @@ from .type_names import paired
 from .unhashable import HashableShape
 from .unions import UnionShape
 
-Names: TypeAlias = Sequence[Any]
+type Names = Sequence[Any]
 """A graph as JSON. Each node is the name of a type, and the positions of the nodes inside it by their steps.
 
 A step is a field, a type of a union, or a position in a tree. The first node has the fields and arguments of a program.

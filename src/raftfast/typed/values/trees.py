@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from .type_names import paired
 
-Tree: TypeAlias = Any
+type Tree = Any
 """A description of a type, which other versions of the program can read as JSON.
 
 - `"int"`: a plain type.

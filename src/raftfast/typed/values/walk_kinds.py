@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from datetime import timezone
 from enum import IntEnum
-from typing import Any, TypeAlias
+from typing import Any
 from zoneinfo import ZoneInfo
 
-Path: TypeAlias = tuple[Any, ...]
+type Path = tuple[Any, ...]
 """The steps to a value: the name of a field, an index, or a key. A key that is no `str` or `int` is `(position,)`."""
 
-Ranges: TypeAlias = dict[int, tuple[Any, Any, list[tuple[int, int, int]]]]
+type Ranges = dict[int, tuple[Any, Any, list[tuple[int, int, int]]]]
 """By the `id` of a list, tuple or dict: it, its shape, and in order the only items that may have details.
 
 Each range has a start, a stop, and the number of items in front of it that the text leaves out.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from itertools import chain
-from typing import Any, BinaryIO, TypeAlias
+from typing import Any, BinaryIO
 
 from raftfast.errors import RaftError
 
@@ -61,8 +61,8 @@ class Pairs(list["tuple[Value, Value]"]):
     """Pairs of values. In RESP3 each is an array of its own, in RESP2 they follow one another."""
 
 
-Value: TypeAlias = (
-    "bytes | str | int | float | ReplyError | list[Any] | tuple[Any, ...] | dict[bytes, Any] | dict[str, Any] | None"
+type Value = (
+    bytes | str | int | float | ReplyError | list[Any] | tuple[Any, ...] | dict[bytes, Any] | dict[str, Any] | None
 )
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from raftfast.valkey.resp.numbers import parse_int
 from raftfast.valkey.resp.replies import Value, pieces_of
@@ -74,7 +73,7 @@ class Parts:
     """Memory held for the reply until it is sent."""
 
 
-Reply: TypeAlias = "Value | Parts"
+type Reply = Value | Parts
 """The result of a command: a Python value, as from the functions of the store, or an encoded reply in parts."""
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from random import Random
-from typing import TypeVar
 
 from raftfast.runtime.patterns import MAX_PATTERN_BYTES, glob
 from raftfast.valkey.resp.numbers import MAX_INT64, double_of, integer
@@ -24,7 +23,6 @@ _MAX_PICKS = 1_000_000
 _MAX_MATCH_STEPS = 1 << 26
 """Limit for matching elements: pattern length times their total length. Nothing else runs meanwhile."""
 
-_Any = TypeVar("_Any")
 
 # -- arguments -----------------------------------------------------------------------------------------------------
 
@@ -115,7 +113,7 @@ def window(first: int, last: int, length: int) -> tuple[int, int]:
 # -- random elements -----------------------------------------------------------------------------------------------
 
 
-def pick_random(elements: Sequence[_Any], count: int, random: Random) -> list[_Any]:
+def pick_random[T](elements: Sequence[T], count: int, random: Random) -> list[T]:
     """Returns `count` random elements. A negative count allows repeated elements."""
     if count >= 0:
         return random.sample(elements, count) if count < len(elements) else list(elements)

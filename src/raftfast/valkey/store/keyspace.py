@@ -18,7 +18,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from random import Random
-from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, overload
+from typing import Any, ClassVar, overload
 
 from raftfast.core.metadata.keyslot import key_slot
 from raftfast.records import SLOTS
@@ -35,19 +35,15 @@ _MAX_KEYS_PER_SWEEP = 10_000
 _MAX_CLOCK_DIFFERENCE = 60_000
 """Largest expected difference between the clocks of members, in milliseconds."""
 
-StoredValue: TypeAlias = "bytes | Collection"
+type StoredValue = bytes | Collection
 """A value of the store."""
-
-_Kept = TypeVar("_Kept")
-_Kind = TypeVar("_Kind", bound="bytes | Collection")
-_Changing = TypeVar("_Changing", bound=Collection)
 
 
 class Over(Exception):
     """A read found an expired key. Only a log entry may remove it, so the command must be proposed."""
 
 
-class Buckets(Generic[_Kept]):
+class Buckets[Kept]:
     """A dict that is split into 1,024 parts by the CRC-32 of the key.
 
     Only one part at a time is copied, sorted or freed. With a single dict, each of these would be one step of the
@@ -58,20 +54,20 @@ class Buckets(Generic[_Kept]):
     __slots__ = ("_frozen", "all")
 
     def __init__(self) -> None:
-        self.all: list[dict[bytes, _Kept]] = [{} for _ in range(BUCKETS)]
+        self.all: list[dict[bytes, Kept]] = [{} for _ in range(BUCKETS)]
         self._frozen = bytearray(BUCKETS)
 
     def __len__(self) -> int:
         return sum(map(len, self.all))
 
-    def own(self, number: int) -> dict[bytes, _Kept]:
+    def own(self, number: int) -> dict[bytes, Kept]:
         """Returns a part to be changed. Copies it first if a snapshot still uses it."""
         if self._frozen[number]:
             self._frozen[number] = 0
             self.all[number] = self.all[number].copy()
         return self.all[number]
 
-    def freeze(self) -> list[dict[bytes, _Kept]]:
+    def freeze(self) -> list[dict[bytes, Kept]]:
         """Returns the parts as they are now. Later changes do not affect them. Takes a few microseconds."""
         self._frozen = bytearray(b"\1" * BUCKETS)
         return self.all.copy()
@@ -133,7 +129,7 @@ class Keyspace:
     def find(self, key: bytes) -> StoredValue | None: ...
 
     @overload
-    def find(self, key: bytes, kind: type[_Kind]) -> _Kind | None: ...
+    def find[Kind: bytes | Collection](self, key: bytes, kind: type[Kind]) -> Kind | None: ...
 
     def find(self, key: bytes, kind: type[object] | None = None) -> object:
         """Returns the value of `key` for reading, or None if the key does not exist or has expired.
@@ -152,12 +148,12 @@ class Keyspace:
             raise ReplyError("WRONGTYPE Operation against a key holding the wrong kind of value")
         return value
 
-    def look(self, key: bytes, kind: type[_Changing]) -> _Changing:
+    def look[Changing: Collection](self, key: bytes, kind: type[Changing]) -> Changing:
         """Returns the value like `find`, but an empty one if there is none."""
         return self.find(key, kind) or kind()
 
     @contextmanager
-    def change(self, key: bytes, kind: type[_Changing]) -> Iterator[_Changing]:
+    def change[Changing: Collection](self, key: bytes, kind: type[Changing]) -> Iterator[Changing]:
         """Yields the value of `key` for changing, or an empty one. If it is empty afterwards, the key is removed.
 
         The first change after the start of a snapshot copies the value. Raises the errors of `find`.

@@ -14,7 +14,6 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from raftfast.errors import SnapshotError
 
@@ -26,7 +25,6 @@ from .sets import Set
 from .sorted_sets import SortedSet
 from .streams import Stream
 
-_Kept = TypeVar("_Kept")
 _PIECE_BYTES = 256 << 10
 _NUMBER = rb"(0|[1-9][0-9]{0,18})"
 _TYPES: dict[bytes, type[Collection]] = {b"h": Hash, b"l": List, b"s": Set, b"x": Stream, b"z": SortedSet}
@@ -70,7 +68,7 @@ def _fields_of(values: list[dict[bytes, StoredValue]]) -> Iterator[bytes]:
             yield from value.fields()
 
 
-def _ordered(parts: list[dict[bytes, _Kept]]) -> Iterator[tuple[bytes, _Kept]]:
+def _ordered[Kept](parts: list[dict[bytes, Kept]]) -> Iterator[tuple[bytes, Kept]]:
     while parts:
         part = parts.pop()
         for key in sorted(part):

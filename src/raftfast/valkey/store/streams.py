@@ -6,7 +6,6 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import accumulate
-from typing import TypeAlias
 
 from raftfast.valkey.resp.numbers import MAX_INT64, integer
 from raftfast.valkey.resp.replies import NO_LIST, Named, ReplyError, Value
@@ -17,7 +16,7 @@ from .common import options_of
 from .keyspace import Keyspace, Over
 from .table import commands
 
-Id: TypeAlias = "tuple[int, int]"
+type Id = tuple[int, int]
 """An entry's id: milliseconds since 1970, and a number that distinguishes entries of the same millisecond."""
 
 _MAX_ID_PART = (1 << 64) - 1

@@ -11,24 +11,21 @@ member.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from raftfast.valkey.resp.replies import ReplyError, Value
 from raftfast.valkey.resp.table import Row, find, put
 
 from .keyspace import Keyspace
 
-_Run = TypeVar("_Run", bound=Callable[..., Value])
-
 COMMANDS: dict[bytes, Row] = {}
 """All commands of the store by name, in capitals."""
 
 
-def commands(group: str) -> Callable[..., Callable[[_Run], _Run]]:
+def commands[Run: Callable[..., Value]](group: str) -> Callable[..., Callable[[Run], Run]]:
     """Returns a decorator that adds functions to the table, in one group such as `string` or `generic`."""
 
-    def command(*marks: str, frees: bool = False) -> Callable[[_Run], _Run]:
-        def add(run: _Run) -> _Run:
+    def command(*marks: str, frees: bool = False) -> Callable[[Run], Run]:
+        def add(run: Run) -> Run:
             put(COMMANDS, Row.of(run, marks, group=group, frees=frees))
             return run
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from raftfast.typed.large_dict.sums import Sums, joined, sums_of
 
@@ -23,7 +23,7 @@ class _Group(NamedTuple):
     total: Sums
 
 
-KnownSums: TypeAlias = dict[int, _Group]
+type KnownSums = dict[int, _Group]
 """What earlier digests have found out about a table, by the number of each group's first page."""
 
 

@@ -8,12 +8,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from raftfast.errors import Dropped
 from raftfast.runtime.facts import NodeFacts
-
-_T = TypeVar("_T")
 
 
 class WaitingCalls:
@@ -46,10 +43,10 @@ class WaitingCalls:
             if pending and not self._facts.is_ready:
                 raise Dropped("the command was not sent: earlier calls wait for the agreement on the program")
 
-    def then(self, send: Callable[[], Awaitable[_T]]) -> Awaitable[_T]:
+    def then[T](self, send: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         """Calls `send` after `until_proposed`, or at once if no call waits."""
         return self._send_later(send) if self.ends else send()
 
-    async def _send_later(self, send: Callable[[], Awaitable[_T]]) -> _T:
+    async def _send_later[T](self, send: Callable[[], Awaitable[T]]) -> T:
         await self.until_proposed()
         return await send()

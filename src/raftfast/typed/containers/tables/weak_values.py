@@ -7,30 +7,27 @@ the SystemExit of its handler, and the process runs on. So the callbacks here co
 from __future__ import annotations
 
 from functools import partial
-from typing import Generic, TypeVar
 from weakref import ref
 
-_V = TypeVar("_V")
 
-
-class WeakValues(Generic[_V]):
+class WeakValues[V]:
     """Any thread may use it. The values must be hashable."""
 
     def __init__(self) -> None:
-        self._by_name: dict[str, ref[_V]] = {}
-        self._all: dict[ref[_V], None] = {}
+        self._by_name: dict[str, ref[V]] = {}
+        self._all: dict[ref[V], None] = {}
 
-    def get(self, name: str) -> _V | None:
+    def get(self, name: str) -> V | None:
         """Returns a value, or None. It may miss one that was added while another thread freed its predecessor."""
         found = self._by_name.get(name)
         return None if found is None else found()
 
-    def add(self, name: str, value: _V) -> _V:
+    def add(self, name: str, value: V) -> V:
         """Gives a value its name, and returns it."""
         self._by_name[name] = ref(value, partial(self._by_name.pop, name))
         self._all[ref(value, self._all.pop)] = None
         return value
 
-    def values(self) -> list[_V]:
+    def values(self) -> list[V]:
         """Returns all values that are alive, the oldest first. It misses none."""
         return [value for each in self._all.copy() if (value := each()) is not None]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from raftfast.errors import LOCAL_ERRORS
@@ -22,7 +22,7 @@ from . import entries, parts
 from .columns import Column
 from .paths import Path, Step, alternatives_of, either, path_to
 
-By: TypeAlias = tuple[str, ...]
+type By = tuple[str, ...]
 """The fields of one index, as the class declares them."""
 
 WHOLE = "value"

@@ -1,9 +1,7 @@
 """The public class `Index`."""
 
-from __future__ import annotations
-
 import operator
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import Any, Self
 
 from raftfast.typed.large_dict.pages import RowPages
 from raftfast.typed.values.shapes import packed
@@ -14,16 +12,8 @@ from .ranges import Range
 from .results import Items, Keys
 from .upkeep import read
 
-if TYPE_CHECKING:  # without the defaults, mypy refuses an index that does not name its types
-    from typing import TypeVar
 
-    K = TypeVar("K", default=Any)
-    V = TypeVar("V", default=Any)
-else:
-    from raftfast.typed.large_dict.row_types import K, V
-
-
-class Index(Generic[K, V]):
+class Index[K = Any, V = Any]:  # without the defaults, mypy refuses an index that does not name its types
     """Sorts the rows of a `LargeDict` by some fields of their values, and then by their keys::
 
         class Shop(raftfast.State):

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import count, groupby
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from raftfast.errors import InvariantViolation
 from raftfast.typed.large_dict.pages import RowPages
@@ -31,10 +31,9 @@ MAX_COMPARISONS = 100_000
 RECENT_ROWS = 16
 """The queries still compare so many of the last stored records."""
 
-_T = TypeVar("_T")
-_Pages: TypeAlias = RowPages[Any, Any]
-_Entries: TypeAlias = tuple[bytes, ...]
-_Seen: TypeAlias = dict[Any, tuple[Any, ...]]
+type _Pages = RowPages[Any, Any]
+type _Entries = tuple[bytes, ...]
+type _Seen = dict[Any, tuple[Any, ...]]
 """For each key a `Kept` with its value, followed by the cells from which its entries were made."""
 
 
@@ -274,7 +273,7 @@ class Indexes:
                 yield key, row.value
 
 
-def read(fields: dict[str, Any], name: str, query: Callable[..., _T], *args: object) -> _T:
+def read[T](fields: dict[str, Any], name: str, query: Callable[..., T], *args: object) -> T:
     """Calls a query with the pages of a field at one moment, and with `args`. It may call it more than once.
 
     The query must be quick, because commands may have to wait for it. Raises TimedOut if a command runs for too long.
