@@ -98,7 +98,8 @@ class _Reporter:
 
 def _has_plain_fields(kind: Any, names: tuple[str, ...]) -> bool:
     """Returns whether only an assignment changes what a record has under these names. That excludes a dict."""
-    return kind.__getattribute__ is object.__getattribute__ and all(is_stored(kind, name) for name in names)
+    is_plain = kind.__getattribute__ is object.__getattribute__ and not issubclass(kind, dict)
+    return is_plain and all(is_stored(kind, name) for name in names)
 
 
 def _can_report(kind: type) -> bool:

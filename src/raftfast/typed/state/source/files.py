@@ -47,7 +47,9 @@ def is_function(value: object) -> bool:
 
 def _lines_of(path: str, names: dict[str, Any]) -> list[str]:
     linecache.checkcache(path)
-    return linecache.getlines(path, names or None) if not path.endswith((".pyc", ".so")) else []
+    # Only a loader needs the names, as for a zip file. linecache warns of a module that has none.
+    has_loader = getattr(names.get("__spec__"), "loader", names.get("__loader__")) is not None
+    return linecache.getlines(path, names if has_loader else None) if not path.endswith((".pyc", ".so")) else []
 
 
 def spec_of(module: str) -> ModuleSpec | None:
