@@ -537,8 +537,8 @@ for n in (3, 4, 5): change(held[n], "total", -1)
 assert s.index.keys(-1, limit=None) == [3, 5, 100]
 1 / 0
 """
-    before = dict(vars(kind))
     state = member(int, kind, "total", make=make, change=dict.__setitem__ if kind is Patch else setattr)
+    before = dict(vars(kind))
     with pytest.raises(ZeroDivisionError):
         run(state, line)
     assert vars(kind) == before

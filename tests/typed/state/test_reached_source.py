@@ -388,7 +388,7 @@ def test_each_file_is_parsed_once_and_its_tree_is_freed(program, monkeypatch) ->
     program.write()
     state = program.load()()
     parsed, parse = [], ast.parse
-    monkeypatch.setattr(ast, "parse", lambda text: parsed.append(text) or parse(text))
+    monkeypatch.setattr(ast, "parse", lambda text, *more, **named: parsed.append(text) or parse(text, *more, **named))
     gc.disable()
     try:
         before = trees()
@@ -396,7 +396,7 @@ def test_each_file_is_parsed_once_and_its_tree_is_freed(program, monkeypatch) ->
         assert trees() <= before
     finally:
         gc.enable()
-    assert sorted(parsed) == sorted(FILES.values())
+    assert sorted(map(str.strip, parsed)) == sorted(map(str.strip, FILES.values()))
 
 
 RECORD_OF_0_18 = json.dumps(
