@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import math
 import re
+from annotationlib import Format
 from dataclasses import fields
 from datetime import date, timedelta
 from fractions import Fraction
@@ -68,7 +69,7 @@ def test_no_public_call_takes_a_duration_as_a_float_only() -> None:
     hints = {
         f"{function.__qualname__}: {name}": str(parameter.annotation)
         for function in (*functions, Node.__init__)
-        for name, parameter in inspect.signature(function).parameters.items()
+        for name, parameter in inspect.signature(function, annotation_format=Format.STRING).parameters.items()
     }
     assert hints["SharedQueue.put: delay"] == "Duration"
     called_by_the_node = ["DataPlane.pause_writes: seconds"]
