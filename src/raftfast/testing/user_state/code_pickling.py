@@ -12,6 +12,7 @@ import marshal
 import pickle
 import sys
 from abc import ABCMeta, update_abstractmethods
+from collections.abc import Mapping
 from types import CellType, FunctionType, ModuleType
 from typing import Any
 
@@ -59,15 +60,16 @@ class _Pickler(pickle.Pickler):
 
 
 def _function_parts(function: FunctionType) -> tuple[Any, ...]:
-    cells = [_content(cell) for cell in function.__closure__ or ()]
+    cells = list(map(_content, function.__code__.co_freevars, function.__closure__ or (), strict=True))
     names = function.__module__, function.__qualname__
     values = function.__defaults__, function.__kwdefaults__, function.__annotations__, vars(function)
     return _new_function, (marshal.dumps(function.__code__), *names), (cells, values), None, None, _fill_function
 
 
-def _content(cell: CellType) -> tuple[Any, ...]:
+def _content(name: str, cell: CellType) -> tuple[Any, ...]:
     try:
-        return (cell.cell_contents,)
+        # A function that evaluates deferred hints has the namespace of its class under that name.
+        return (_own(cell.cell_contents) if name == "__classdict__" else cell.cell_contents,)
     except ValueError:  # the variable has no value yet
         return ()
 
@@ -92,8 +94,11 @@ def _fill_function(function: FunctionType, parts: tuple[Any, Any]) -> None:
 def _class_parts(kind: type) -> tuple[Any, ...]:
     if type(kind) not in (type, ABCMeta):
         raise pickle.PicklingError(f"{kind.__qualname__} is no plain class")  # an Enum, for example
-    values = {name: value for name, value in vars(kind).items() if name not in _MADE_BY_PYTHON}
-    return type(kind), (kind.__name__, kind.__bases__, {}), values, None, None, _fill_class
+    return type(kind), (kind.__name__, kind.__bases__, {}), _own(vars(kind)), None, None, _fill_class
+
+
+def _own(namespace: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in namespace.items() if name not in _MADE_BY_PYTHON}
 
 
 def _fill_class(kind: type, values: dict[str, Any]) -> None:
