@@ -180,7 +180,7 @@ async def test_repair_drops_only_the_last_log_line(tmp_path: Path, stop: Stop, c
 
 
 async def test_node_that_was_restored_by_mistake_refuses_to_start(tmp_path: Path, stop: Stop, command: Command) -> None:
-    assert "A restored node refuses to start" in RUNBOOK
+    assert "If you restore only one member, it refuses to start" in RUNBOOK
     async with members(tmp_path) as s:
         healthy, _, odd = await leader_first(s)
         await s.members[healthy].save_backup("night")
