@@ -28,6 +28,11 @@ cd "$work/tree"
 # Only what these tests import is installed, to save time.
 .venv/bin/python -m pip install --quiet anyio click hypothesis prometheus-client pytest{,-timeout,-xdist} rich uvloop
 .venv/bin/python -m pip install --quiet --no-deps --ignore-requires-python --editable .
+# Python 3.14 lacks two types that raftfast only compares with. These tests make no value of them.
+if .venv/bin/python -c 'import sys; sys.exit(sys.version_info >= (3, 15))'; then
+  echo 'import builtins, types; builtins.frozendict, types.LazyImportType = type("A", (), {}), type("B", (), {})' \
+    >"$(echo .venv/lib/python*/site-packages)/missing_types.pth"
+fi
 
 export PYTHON_GIL=0  # or an imported package could turn the GIL on
 # test_failed_calls_are_freed.py is left out, because this Python may delay freeing an object of another thread.
