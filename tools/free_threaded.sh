@@ -28,9 +28,10 @@ cd "$work/tree"
 # Only what these tests import is installed, to save time.
 .venv/bin/python -m pip install --quiet anyio click hypothesis prometheus-client pytest{,-timeout,-xdist} rich uvloop
 .venv/bin/python -m pip install --quiet --no-deps --ignore-requires-python --editable .
-# Python 3.14 lacks two types that raftfast only compares with. These tests make no value of them.
+# Python 3.14 lacks three types that raftfast only names in hints and comparisons. These tests make no value of them.
 if .venv/bin/python -c 'import sys; sys.exit(sys.version_info >= (3, 15))'; then
-  echo 'import builtins, types; builtins.frozendict, types.LazyImportType = type("A", (), {}), type("B", (), {})' \
+  echo 'import builtins, types, typing; typing.TypeForm = type;' \
+    'builtins.frozendict, types.LazyImportType = type("A", (), {}), type("B", (), {})' \
     >"$(echo .venv/lib/python*/site-packages)/missing_types.pth"
 fi
 
