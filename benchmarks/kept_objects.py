@@ -116,11 +116,11 @@ def commands(state: Any, verb: str) -> Job:
 
 def pause(state: Any) -> Job:
     """Returns the part of a snapshot for which commands wait."""
-    return lambda: list(state._inner.forms.parts(vars(state)))
+    return lambda: list(state._inner.schema.parts(vars(state)))
 
 
 def restore(state: Any) -> Job:
-    return partial(state._inner.forms.read, list(state.snapshot()))
+    return partial(state._inner.schema.read, list(state.snapshot()))
 
 
 def shared(count: int) -> Any:

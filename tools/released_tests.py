@@ -23,7 +23,7 @@ PUBLIC_TESTS = (
     "tests/testing/test_document.py tests/testing/test_plugin.py tests/testing/test_updating.py"
 )
 
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {r"\b_inner\.forms\b": "_inner.schema"}
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
 FROM_THIS_CHECKOUT = ("src", "tests/support/wiring.py")

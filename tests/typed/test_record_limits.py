@@ -449,7 +449,7 @@ async def test_example_moves_a_field_into_a_dict_beside_writes(tmp_path: Path, r
             for member in range(3):
                 await cluster.restart(nodes[member])
                 await cluster.wait_until(lambda: all(each.ready for each in nodes))
-        await cluster.wait_until(lambda: all(each._inner.forms.agreed.version == 2 for each in cluster.machines))
+        await cluster.wait_until(lambda: all(each._inner.schema.agreed.version == 2 for each in cluster.machines))
         await cluster.restart(nodes[0])
         await nodes[0].barrier()
         assert dict(nodes[0].dict("flags", old.Flag).items()) == expected

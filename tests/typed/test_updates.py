@@ -19,7 +19,7 @@ from releases import release
 
 
 def program_of_class(kind: type[State]) -> Program:
-    return Router(kind()).own._inner.forms.program  # type: ignore[union-attr]
+    return Router(kind()).own._inner.schema.program  # type: ignore[union-attr]
 
 
 def agree(program: Program | type[State]) -> bytes:
@@ -277,7 +277,7 @@ def test_program_that_cannot_read_the_stored_data_is_refused(kind: type[State], 
     router = member(kind, [])
     with pytest.raises(InvariantViolation, match=re.escape(reason)):
         router.restore(member(Numbers, log).snapshot())
-    assert router.own._inner.forms.agreed is None  # unchanged
+    assert router.own._inner.schema.agreed is None  # unchanged
 
 
 class MaybeNumbers(State):

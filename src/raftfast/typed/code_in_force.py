@@ -51,7 +51,7 @@ class CodeTable(CodeInForce):
 
     def _read(self) -> None:
         row = self._tables.table(CODE).get(_SOURCE)
-        agreed = self._inner.forms.agreed
+        agreed = self._inner.schema.agreed
         seen = None if row is None or agreed is None else (row.text, agreed.version)
         if seen != self._seen:
             self._seen = seen

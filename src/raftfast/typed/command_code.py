@@ -213,7 +213,7 @@ class CommandCode(Code):
             return []
         old_version, old = json.loads(text)
         old_parts = Parts(old.get(_PARTS, ()))
-        agreed = self._inner.forms.agreed
+        agreed = self._inner.schema.agreed
         vouched_for = os.environ.get(self.way_out, "").replace(",", " ").split()
         changes = []
         for name in sorted((old.keys() & self._methods.keys()).difference(vouched_for)):

@@ -28,6 +28,6 @@ def _make_spare(state: State) -> Spare:
 
     def replacement() -> Replacement:
         # The tables stay: the program can't change them outside a command, and their times to live would begin again.
-        return NewFields(state, second.snapshot(), copy.copy(state._inner.forms))
+        return NewFields(state, second.snapshot(), copy.copy(state._inner.schema))
 
     return Spare(router, router.compared_state, replacement)

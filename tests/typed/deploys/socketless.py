@@ -146,7 +146,7 @@ class ListNode(Shared[Any]):
 
     def snapshot(self) -> Snapshot:
         own, agreed = self._router.own, self._router.agreed
-        lacked = lacked_names(agreed.text(), own._inner.forms.program.text()) if own is not None and agreed else ()
+        lacked = lacked_names(agreed.text(), own._inner.schema.program.text()) if own is not None and agreed else ()
         text = b"".join(self._router.snapshot())
         return Snapshot(self.applied, text, self._has_lost_fields_set or FIELDS_SET in lacked)
 

@@ -393,7 +393,7 @@ def test_agreement_converts_only_the_kept_rows_at_once(line: str, is_set_early: 
 
 def test_row_from_an_earlier_level_is_split_on_all_members() -> None:
     shop = shop_after()
-    shop._inner.forms.level, shop._inner.level = 4, lambda: 4
+    shop._inner.schema.level, shop._inner.level = 4, lambda: 4
     run(
         shop,
         "d[a] = Order(None); s.carts[1] = Cart([d[a]])",

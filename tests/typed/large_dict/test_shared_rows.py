@@ -69,7 +69,7 @@ def shop_after(*lines: str, level: int = since.LATEST_VALUES) -> Any:
 
     shop = Shop()
     shop.belong(print)
-    shop._inner.forms.level, shop._inner.level = level, lambda: level
+    shop._inner.schema.level, shop._inner.level = level, lambda: level
     return run(shop, "s.products[0] = Product(); s.prices.append(Price())", *lines)
 
 
@@ -195,7 +195,7 @@ def test_snapshot_of_objects_among_texts_is_that_of_a_dict(key: str, others: str
 
 def test_snapshot_has_the_objects_of_its_first_stage() -> None:
     shop = shop_after("for n in range(3): d[n] = Order(s.products[0])")
-    forms, text = shop._inner.forms, b"".join(shop.snapshot())
+    forms, text = shop._inner.schema, b"".join(shop.snapshot())
     parts = list(forms.parts(vars(shop)))
     run(shop, "del d[0]; d[1] = Order(); d[2].unit = s.products[0].unit = 'x'; d[3] = d[2]")
     assert b"".join(forms.finish(parts)) == text

@@ -134,7 +134,7 @@ class Zoo(State):
 
 def after(*lines: str, level: int = since.LATEST_VALUES) -> Zoo:
     zoo = Zoo()
-    zoo._inner.forms.level, zoo._inner.level = level, lambda: level
+    zoo._inner.schema.level, zoo._inner.level = level, lambda: level
     for line in lines:
         zoo.apply(1, Zoo.run.encode(line))
     return zoo

@@ -115,7 +115,7 @@ def test_constant_is_copied_by_an_assignment(runs) -> None:
 )
 def test_subclass_is_there_after_a_restart(runs, top: str, body: str) -> None:
     state, _ = runs.start(top, body)
-    state._inner.forms.set_level(6, vars(state), 0)
+    state._inner.schema.set_level(6, vars(state), 0)
     state.apply(1, b"buy []")
     snapshot = state.snapshot()
     state.rows.clear()

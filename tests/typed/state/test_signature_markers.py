@@ -100,7 +100,7 @@ class Unmarked(State, version=2):
 def test_markers_change_neither_the_log_nor_the_program() -> None:
     assert Marked.book.encode("a", note="b") == Released.book.encode("a", "b") == b'book ["a","b"]'
     assert Marked().apply(1, Released.book.encode("a", "b")) == b'"b"'
-    released, marked = (Router(kind()).own._inner.forms.program.text() for kind in (Released, Marked))
+    released, marked = (Router(kind()).own._inner.schema.program.text() for kind in (Released, Marked))
     assert marked == released
     assert list(inspect.signature(Marked.book).parameters) == ["self", "key", "note"]
 

@@ -165,7 +165,7 @@ def test_published_program_has_no_names() -> None:
 
 
 def names_on(node: Node[Any]) -> str:
-    return str(node.state._inner.forms.agreed.names)
+    return str(node.state._inner.schema.agreed.names)
 
 
 @pytest.mark.medium

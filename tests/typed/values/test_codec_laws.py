@@ -99,7 +99,7 @@ def test_restored_member_equals_one_that_applied_the_log(drawn: Drawn, data: st.
     """Law 4, with a restart at each point of an update."""
     recipes = data.draw(st.lists(drawn.recipes, min_size=2, max_size=2))
     states: list[Any] = [state_of(hint).own for hint in drawn.hints]
-    programs = [state._inner.forms.program for state in states]
+    programs = [state._inner.schema.program for state in states]
     log = []
     for release, program in enumerate((programs[0], with_recorded_defaults(programs[1], programs[0]))):
         log.append(TABLES + Tables.write.encode(PROGRAM, {}, {AGREED: program.text()}, 0.0))

@@ -154,5 +154,5 @@ def test_class_of_a_library_does_not_replace_a_deleted_one(runs) -> None:
 def test_fields_of_a_made_tuple_are_stored_from_level_6(runs, level: int, has_names: bool) -> None:
     state = runs.start("tuple[int, ...]", "self.rows.append(collections.namedtuple('Late', 'a')(n))")
     type(state).fill(state, 2)
-    state._inner.forms.level = level
+    state._inner.schema.level = level
     assert ('"names"' in runs.snapshot(state)) == has_names

@@ -41,7 +41,7 @@ def read_back(machine: StateMachine, snapshot: bytes) -> None:
         deque(tables, 0)
         snapshot = b"".join(own)
     if b"".join(without_details([snapshot])) != snapshot:
-        check_keys(NewFields(state, [snapshot], copy.copy(state._inner.forms)).values)
+        check_keys(NewFields(state, [snapshot], copy.copy(state._inner.schema)).values)
 
 
 def check_keys(fields: dict[str, Any]) -> None:

@@ -22,7 +22,7 @@ class RefusalCheck:
     def begin(self, state: State, verb: str) -> None:
         """Call it before a command of the state."""
         self._debt = max(0, self._debt - _BYTES_PER_COMMAND)
-        self._level = state._inner.forms.level
+        self._level = state._inner.schema.level
         self._before = None
         if getattr(type(state), verb).errors.kinds and not (self._debt or state._inner.is_new):
             self._before = self._state_of()
@@ -33,4 +33,6 @@ class RefusalCheck:
 
         The first command, and the first one of a level, are left out: they change how the state is written.
         """
-        return self._before is not None and state._inner.forms.level == self._level and self._state_of() != self._before
+        return (
+            self._before is not None and state._inner.schema.level == self._level and self._state_of() != self._before
+        )

@@ -66,7 +66,7 @@ class Assignments:
     def assigned(self, name: str, value: Any, fields: dict[str, Any], executor: dispatch.Executor) -> Any:
         """Returns the new value of a field in the command that `executor` applies. Raises Refused."""
         form, outline = self._plan.fields[name], self._plan.outlines[name]
-        self._keeps_details = executor.forms.level >= since.ASSIGNED_DETAILS
+        self._keeps_details = executor.schema.level >= since.ASSIGNED_DETAILS
         is_field = any(each is value for each in fields.values())
         is_large = isinstance(value, DictLike)
         given = dict(value.items()) if type(value) is defaultdict or (is_large and self._keeps_details) else value
@@ -81,7 +81,7 @@ class Assignments:
         elif self._is_usual(outline, value, fields):  # the result must not depend on `originals`
             new = value
         else:
-            new = self._checked(form, given, fields[name], executor.forms.level)
+            new = self._checked(form, given, fields[name], executor.schema.level)
         self._end_move(name, fields)
         if is_field and not (is_large or name in self._plan.large):
             if not self._is_end_due:

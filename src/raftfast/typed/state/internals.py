@@ -77,14 +77,14 @@ class StateInternals(dispatch.Executor):
         "writable",
     )
 
-    forms: ClusterSchema
+    schema: ClusterSchema
 
     def __init__(self, state: object, plan: Plan, made_with: tuple[tuple[Any, ...], dict[str, Any]]) -> None:
         super().__init__(state, ClusterSchema(plan), lambda: since.LATEST_VALUES, since.LATEST_VALUES)
         self.plan = plan
         self.made_with = made_with
         self.assignments = Assignments(plan)
-        self.kept_rows = KeptRows(plan, self.forms)
+        self.kept_rows = KeptRows(plan, self.schema)
         self.stand_in: Any = None
         """The copy on which a `restore` of the user runs. It is kept, because the class may have a finalizer."""
         self.submit_command: Submit | None = None
@@ -116,7 +116,7 @@ class StateInternals(dispatch.Executor):
     @property
     def is_new(self) -> bool:
         """Whether no command has changed the state yet."""
-        return not (self.index or self.forms.stored)
+        return not (self.index or self.schema.stored)
 
     def _without_node(self) -> NodeClosed:
         return NodeClosed(f"this {type(self.state).__name__} belongs to no node: give it to one as state=")
@@ -132,7 +132,7 @@ class StateInternals(dispatch.Executor):
         kind = type(self.state)
         plain = f"{kind.__name__}.{verb}(self, ...)"
         owners = [each.__name__ for each in kind.__mro__ if verb in vars(each)]
-        if len(owners) > 1 and self.forms.level >= since.OVERRIDDEN_COMMANDS:
+        if len(owners) > 1 and self.schema.level >= since.OVERRIDDEN_COMMANDS:
             return f"{plain}. In place of super(), name the base class, as in {owners[1]}.{verb}(self, ...)"
         return plain
 

@@ -53,14 +53,14 @@ _TEXT, _OBJECT, _OBJECT_IF_SHARED = _Verdict
 class KeptRows:
     """Serves one state."""
 
-    def __init__(self, plan: Plan, forms: ClusterSchema) -> None:
+    def __init__(self, plan: Plan, schema: ClusterSchema) -> None:
         self._plan = plan
-        self._forms = forms
+        self._schema = schema
         self._sharing = Sharing(plan)
         self._watches = {name: KeptWatch(plan, name) for name in plan.large}
         self._caches = Caches(plan.classes, (each for form in plan.large.values() for each in form.builder.records))
         self._outlines = {name: form.row_format.outline for name, form in plan.large.items()}
-        self._derived = Derived(plan.classes, plan.constants.by_id, lambda: forms.level >= since.LINKED_RECORDS)
+        self._derived = Derived(plan.classes, plan.constants.by_id, lambda: schema.level >= since.LINKED_RECORDS)
         self._records = LiveRecords(self._derived)
         self._are_plain = walk.Walk().are_plain
         self._recursion = {name: recursion_of(outline) for name, outline in self._outlines.items()}
@@ -79,7 +79,7 @@ class KeptRows:
 
     def is_swollen(self, name: str, value: Any) -> bool:
         """Returns whether the text of a value would be exponential or endless. It stays an object on all members."""
-        is_tested = self._recursion[name] is not Recursion.NONE and self._forms.level >= since.LINKED_RECORDS
+        is_tested = self._recursion[name] is not Recursion.NONE and self._schema.level >= since.LINKED_RECORDS
         return is_tested and is_left_out(self._plan.large[name].shape, value)
 
     def _unless_swollen(self, name: str, remember: Callable[[Any, bool], None], value: Any, is_decoded: bool) -> None:
@@ -153,8 +153,8 @@ class KeptRows:
             if not self._plan.constants.by_id.keys().isdisjoint(parts_of([live[key]], pages.row_format.opened)[0]):
                 live[key] = self._without_constants(pages, live[key])
             return _OBJECT
-        if self._forms.level < since.MUTABLE_ATTRS:
-            outline = outline_at(outline.shape, self._forms.level)
+        if self._schema.level < since.MUTABLE_ATTRS:
+            outline = outline_at(outline.shape, self._schema.level)
         found = walk.Walk()
         found.visit_item(outline, (name,), live, key)
         if has_changed is None and found.attributes:
@@ -168,7 +168,7 @@ class KeptRows:
             found.visit_item(outline, (name,), live, key)
         if has_changed or found.shared or ((found.odd or found.keyed) and special_container(found) is not None):
             return _OBJECT
-        if found.odd and found.first and self._forms.level >= since.CONVERTED_ROWS and pages.can_write(live[key]):
+        if found.odd and found.first and self._schema.level >= since.CONVERTED_ROWS and pages.can_write(live[key]):
             own = [path[1:] for path, each, _ in found.odd if len(path) == 2 and each.kind < Kind.CLOSED]
             found = walk.Walk()
             live[key] = converted(outline, live[key], own) if own else live[key]
@@ -189,7 +189,7 @@ class KeptRows:
         return _OBJECT
 
     def _without_constants(self, pages: _RowPages, value: Any) -> Any:
-        outline, keeps_details = pages.row_format.outline, self._forms.level >= since.ASSIGNED_DETAILS
+        outline, keeps_details = pages.row_format.outline, self._schema.level >= since.ASSIGNED_DETAILS
         copy = partial(copy_of_constant, self._plan) if keeps_details else plain_copy
         if (not keeps_details or is_tree(outline.shape, value)) and pages.can_write(value):
             return self._plan.constants.replace_in(outline, value, copy)

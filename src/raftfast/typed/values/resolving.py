@@ -61,7 +61,7 @@ class Scope(NamedTuple):
     """The arguments of a generic record."""
     has_enum_values: bool = False
     takes_enum_values: bool = False
-    """See `Description` for both."""
+    """See `RecordFacts` for both."""
     inherited: dict[Any, Any] | None = None
     """The arguments of the generic `TypedDict` from which the enclosing one has this key."""
 

@@ -17,7 +17,7 @@ cdef class Opening:
     def __call__(self, *args):
         state = args[0]
         inner = state._inner
-        cdef bint keeps_objects = <long>inner.forms.level >= KEPT_OBJECTS
+        cdef bint keeps_objects = <long>inner.schema.level >= KEPT_OBJECTS
         cdef dict fields = state.__dict__, on_live = inner.kept_rows.on_live
         cdef Rows rows
         inner.after = self.closing

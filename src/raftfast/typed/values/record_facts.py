@@ -21,7 +21,7 @@ class Declared(NamedTuple):
     """Whether a record may lack the field."""
 
 
-class Description(NamedTuple):
+class RecordFacts(NamedTuple):
     """A class of records."""
 
     fields: list[Declared]
