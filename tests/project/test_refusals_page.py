@@ -30,7 +30,7 @@ MISTAKES = {
     "but would start with the class of its hint": "counts: dict[str, int] = Counter()",
     "State itself uses this name": "belong: int = 0",
     "but a command can't wait": "@command\n    async def add(self) -> None: ...",
-    "a command can't take *args or **kwargs": "@command\n    def add(self, *items: int) -> None: ...",
+    "has no argument self": "add = command(lambda *args, **kwargs: None)",
     "raises can't have": "@command(raises=OSError)\n    def add(self) -> None: ...",
     "must define both snapshot() and restore(), or neither": "def snapshot(self): return b''",
     "an Index needs a LargeDict": "rows: dict[str, int]\n    by_key = Index('rows')",

@@ -1,9 +1,10 @@
-"""A command may have `*` and `/` in its signature. They restrict its calls, and change nothing in the log."""
+"""A command may have `*`, `/`, `*args` and `**kwargs`. Calls bind as in Python, and the log has only positions."""
 
 from __future__ import annotations
 
 import inspect
 import json
+from datetime import date
 from itertools import combinations, combinations_with_replacement, product
 from pathlib import Path
 from random import Random
@@ -153,3 +154,85 @@ def test_blocking_node_replays_the_log_of_the_class_without_markers(raft_cluster
     with pytest.raises(TypeError, match=r"positional.only"):
         node.state.book(key="c")
     assert node.state.notes == {"a": "1", "b": "2"}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("signature", "result"),
+    [
+        ("*rest: int", "[*rest]"),
+        ("**more: int", "[*more.items()]"),
+        ("a: int, /, b: int = 7, *rest: int, c: int = 8, **more: int", "[a, b, rest, c, *more.items()]"),
+        ("a: int, *, c: int, **more: int", "[a, c, *more.items()]"),
+    ],
+)
+def test_each_call_with_stars_binds_as_in_python(signature: str, result: str) -> None:
+    names: dict[str, Any] = {}
+    exec(f"def f(self, {signature}) -> str: return repr({result})", names)
+    kind: Any = type("Starred", (State,), {"f": command(names["f"])})
+    keywords = [each for count in range(4) for each in combinations((*NAMES, "self", "rest", "more"), count)]
+    for count, given in product(range(5), keywords):
+        args = tuple(range(count))
+        kwargs = {name: ord(name[0]) for name in reversed(given)}
+        try:
+            wanted = names["f"](None, *args, **kwargs)
+        except TypeError:
+            with pytest.raises(TypeError):
+                kind.f.encode(*args, **kwargs)
+        else:
+            assert json.loads(kind().apply(1, kind.f.encode(*args, **kwargs))) == wanted
+
+
+class Starred(State):
+    refused = ("d",)
+    notes: dict[str, str]
+
+    @command(raises=Full)
+    def book(self, key: str, note: str = "", *days: date, **counts: int) -> str:
+        if note in self.refused:
+            raise Full
+        self.notes[key] = note + "".join(f" {each:%b}" for each in days) + "".join(counts)
+        return self.notes[key]
+
+
+def test_stars_are_stored_as_a_tuple_and_a_dict_of_their_hint() -> None:
+    assert Starred.book.encode("a", "b", date(2026, 5, 1), n=1) == b'book ["a","b",["2026-05-01"],{"n":1}]'
+    assert Starred().apply(1, Released.book.encode("a", "b")) == b'"b"'
+    with pytest.raises(TypeError, match=r"days\[0\] must be date, not str"):
+        Starred.book.encode("a", "b", "May")
+    with pytest.raises(TypeError, match="must be int, not str"):
+        Starred.book.encode("a", n="1")
+
+
+@pytest.mark.medium
+async def test_an_update_may_add_stars(tmp_path: Path) -> None:
+    kinds = [Released, Starred, Starred]
+    async with Cluster(3, state=lambda: kinds.pop(0)(), directory=tmp_path, config=CONFIG) as cluster:
+        released, starred, _ = cluster.nodes
+        assert await released.state.book("a", "1") == "1"
+        assert await starred.state.book("b", note="2") == "2"
+        with pytest.raises(Rejected, match="the argument counts of book"):
+            await starred.state.book("c", n=1)
+        with pytest.raises(Rejected, match="the argument days of book"):
+            await starred.call_many([Starred.book.call("c", "3", date(2026, 5, 1))])
+
+
+@pytest.mark.medium
+@pytest.mark.raft_seeds(seeds=[1])
+def test_simulator_updates_to_a_command_with_stars(raft_sim) -> None:
+    class Ignoring(Released):
+        @command(raises=Full)
+        def book(self, key: str, note: str = "", *days: date, **counts: int) -> str:
+            return Released.book(self, key, note)
+
+    raft_sim(3, state=Ignoring, updated_from=Released, faults=CALM).run(1.0)
+
+
+@pytest.mark.medium
+def test_a_call_with_stars_is_replayed(raft_cluster) -> None:
+    class Blocking(Starred, blocking.State): ...
+
+    cluster = raft_cluster(1, state=Blocking)
+    assert cluster.leader().state.book("a", "1", date(2026, 5, 1), date(2026, 6, 1), y=1, x=2) == "1 May Junyx"
+    cluster.kill(cluster.nodes[0])
+    assert cluster.restart(cluster.nodes[0]).state.notes == {"a": "1 May Junyx"}

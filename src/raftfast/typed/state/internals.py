@@ -190,7 +190,7 @@ class StateInternals(dispatch.Executor):
         if self.adapt is None:
             return spec.encode(args, kwargs)
         if spec.has_markers:  # `adapt` ignores them, because an earlier method of the command may have other ones
-            spec.check_markers(args, kwargs)
+            args, kwargs = spec.without_markers(args, kwargs)
         return await self.adapt(spec, args, kwargs)
 
     async def call_many(self, calls: Iterable[Call[Any]], *, return_exceptions: bool = False) -> list[Any]:
