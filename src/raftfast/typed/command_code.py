@@ -7,6 +7,7 @@ import inspect
 import json
 import os
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from raftfast.runtime.divergence.interfaces import Code, CodeChange
@@ -17,6 +18,7 @@ from .program_tables import lacked_fields
 from .router import OWN, Router
 from .spare import spare_maker
 from .state.enum_orders import enum_orders, reordered
+from .state.lost_attributes import is_reset
 from .state.source import BODY, Files, Parts, Reach, Search, differing, digest_of, modules_of, recipes_of
 from .state.state import Command, State
 
@@ -98,7 +100,8 @@ def _read(state: State) -> _Commands:
     plan = state._inner.plan
     commands = {name: inspect.getattr_static(type(state), name) for name in plan.methods}
     files, reach = _reached(state, commands)
-    search = Search(files, plan.hints, Command)
+    records = [each for form in plan.fields.values() for each in form.builder.records]
+    search = Search(files, plan.hints, Command, partial(is_reset, records))
     found = _Commands({name: {} for name in commands}, {}, Parts(), Parts())
     for name, command in commands.items():
         for version, (function, _) in command.sources.items():

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from raftfast.typed.command_code import refuse_nondeterministic
 from raftfast.typed.containers.texts import values_of
 from updated_members import Members
 
@@ -289,3 +290,54 @@ def test_cures_of_the_message_work(load: Load, library: str) -> None:
     member.compact()
     member.restart(as_field.App)
     assert getattr(member.state.rows["a"], name) == 1
+
+
+BEGUN = "def __post_init__(self): self._x = 0"
+
+
+def counted_by_command(members: str, lines: str, head: str = LIBRARIES["dataclass"]) -> str:
+    """Returns a program whose state `Counting` runs these lines for a `row`."""
+    return f"""{head}
+    start: int = 0
+    {members}
+def bump(row):
+    row._x += 1
+class Counting(raftfast.State):
+    rows: dict[str, Row]
+    @raftfast.command
+    def step(self) -> None:
+        row = self.rows.setdefault("a", Row())
+        {lines}
+"""
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("members", [BEGUN, "_x = 0"])
+@pytest.mark.parametrize("lines", ["row._x += 1", "row._x = row._x + 1", "self.rows['a']._x += 1", "bump(row)"])
+def test_command_that_counts_outside_the_fields_is_refused(load: Load, members: str, lines: str) -> None:
+    state = load(counted_by_command(members, lines)).Counting()
+    (refusal,) = refuse_nondeterministic(state)
+    assert "._x` (" in refusal
+    assert "a counter that is no field" in refusal
+    state.apply(1, b"step []")  # an old log still replays
+    assert state.rows["a"]._x == 1
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "program",
+    [
+        counted_by_command("_x: int = 0", "row._x += 1"),
+        counted_by_command(f"_x: ClassVar\n    {BEGUN}", "row._x += 1"),
+        counted_by_command("_x: int = 0", "row._x += 1", LIBRARIES["pydantic"]),
+        counted_by_command("def __post_init__(self): self._x = 2 * self.start", "row.start += 1; row._x += 2"),
+        counted_by_command(BEGUN, "row._x = 0; bump(row); row.start = row._x"),
+        counted_by_command(BEGUN, "row._x += 1; row.start = row._x; row._x -= 1"),
+        counted_by_command(f"{BEGUN}\n    def reset(self): self._x = 0", "row.reset(); bump(row); row.start = row._x"),
+        counted_by_command("def __post_init__(self): self.x = 0", "row.x += 1"),
+        counted_by_command("", "stats = Stats(); setattr(stats, '_x', 0); bump(stats)"),
+    ],
+    ids=["field", "declared", "private", "computed", "scratch", "undone", "reset", "public", "no record"],
+)
+def test_sound_count_by_a_command_is_accepted(load: Load, program: str) -> None:
+    assert refuse_nondeterministic(load(program).Counting()) == []

@@ -220,12 +220,7 @@ async def test_an_update_may_add_stars(tmp_path: Path) -> None:
 @pytest.mark.medium
 @pytest.mark.raft_seeds(seeds=[1])
 def test_simulator_updates_to_a_command_with_stars(raft_sim) -> None:
-    class Ignoring(Released):
-        @command(raises=Full)
-        def book(self, key: str, note: str = "", *days: date, **counts: int) -> str:
-            return Released.book(self, key, note)
-
-    raft_sim(3, state=Ignoring, updated_from=Released, faults=CALM).run(1.0)
+    raft_sim(3, state=Starred, updated_from=Released, faults=CALM).run(1.0)
 
 
 @pytest.mark.medium

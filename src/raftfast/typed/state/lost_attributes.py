@@ -1,4 +1,4 @@
-"""Refuses a class of records whose own code keeps data in an attribute that no snapshot has."""
+"""Finds the attributes of records in which code keeps data that no snapshot has."""
 
 from __future__ import annotations
 
@@ -30,6 +30,16 @@ def check_attributes(records: Iterable[RecordShape], classes: Classes) -> None:
                     f"{write.node.lineno}). Make it a field of a supported type, with a default. If it is no data, "
                     f"{mark}; see docs/reference/state.md#refused-classes"
                 )
+
+
+def is_reset(records: Iterable[RecordShape], name: str) -> bool:
+    """Returns whether some records have an attribute of this name, and a restore surely begins it again."""
+    classed = [each for each in records if not each.adapter.is_dict]
+    kept = {
+        name for each in classed for name in (*each.adapter.names, *getattr(each.kind, "__private_attributes__", ()))
+    }
+    codes = (code_of(each.kind, frozenset(each.adapter.names)) for each in classed)
+    return name.startswith("_") and name not in kept and any(code.is_only_begun(name) for code in codes)
 
 
 def _is_dropped(kind: type, code: ClassCode, write: Write, classes: Classes) -> bool:

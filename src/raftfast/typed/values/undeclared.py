@@ -87,6 +87,12 @@ class ClassCode:
                 return True
         return False
 
+    def is_only_begun(self, name: str) -> bool:
+        """Returns whether the class gives an attribute a first value that needs no field, and never writes it again."""
+        is_begun = self.has_first_value(name) or type(getattr_static(self._kind, name, None)) in (int, float)
+        writers = {method.name for method, _ in self._writes.get(name, ())}
+        return is_begun and writers <= _CONSTRUCTORS and not (name in self._stored or self.is_computed(name))
+
     def _sources(self, name: str) -> set[str]:
         """Returns the attributes and arguments from which a constructor computes an attribute, or a lazy method."""
         found: set[str] = set()

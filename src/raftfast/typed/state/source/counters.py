@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import ast
 import itertools
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
+from typing import Any
 
 from raftfast.typed.values.local_values import is_counter
 
 from .namespaces import Namespace
-from .syntax import Function, root_of, walk
+from .syntax import Function, path_of, root_of, walk
 
 
 def is_counter_at(node: ast.AST, value: object, names: Namespace) -> bool:
@@ -35,13 +36,29 @@ def asides_in(nodes: list[ast.AST], variables: Container[str]) -> set[ast.AST]:
 def assignments_in(source: Function, names: Namespace) -> Iterator[tuple[ast.expr, ast.stmt, bool]]:
     """Yields each global or attribute of a class that is assigned, the statement, and whether it adds to the value."""
     for node in source.statements:
-        for target in [node.target] if isinstance(node, ast.AugAssign) else getattr(node, "targets", ()):
+        for target in _targets_of(node):
             is_of_class = isinstance(target, ast.Attribute) and isinstance(names.value_of(target.value), type)
             if is_of_class or (isinstance(target, ast.Name) and target.id in source.globals):
-                match node:
-                    case ast.AugAssign(op=ast.Add()):
-                        yield target, node, True
-                    case ast.Assign(value=ast.BinOp(left, ast.Add())):
-                        yield target, node, ast.unparse(left) == ast.unparse(target)
-                    case _:
-                        yield target, node, False
+                yield target, node, _adds(node, target)
+
+
+def record_assignments_in(source: Function, is_reset: Callable[[str], bool]) -> Iterator[tuple[ast.Attribute, bool]]:
+    """Does the same for the attributes that a restore resets. A record's own methods are checked with its class."""
+    for node in source.statements:
+        for target in _targets_of(node):
+            is_of_other = isinstance(target, ast.Attribute) and path_of(target.value) != ("self",)
+            if is_of_other and root_of(target) in source.variables and is_reset(target.attr):
+                yield target, _adds(node, target)
+
+
+def _targets_of(node: ast.stmt) -> list[Any]:
+    return [node.target] if isinstance(node, ast.AugAssign) else getattr(node, "targets", [])
+
+
+def _adds(node: ast.stmt, target: ast.expr) -> bool:
+    match node:
+        case ast.AugAssign(op=ast.Add()):
+            return True
+        case ast.Assign(value=ast.BinOp(left, ast.Add())):
+            return ast.unparse(left) == ast.unparse(target)
+    return False

@@ -9,7 +9,7 @@ import ast
 import inspect
 import sys
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import date, datetime, timedelta
 from enum import Enum
 from types import FunctionType, ModuleType
@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, get_args, get_origin
 from raftfast.typed.values.annotations import class_hints, own_annotations
 from raftfast.typed.values.local_values import is_chance, is_local, is_local_call
 
-from .counters import asides_in, assignments_in, is_counter_at
+from .counters import asides_in, assignments_in, is_counter_at, record_assignments_in
 from .files import Files, is_function
 from .namespaces import SELF, Namespace, in_order, is_constant
 from .recipes import lost_values_in
@@ -53,9 +53,9 @@ class _Summary:
     def __init__(self) -> None:
         self.uses: list[str] = []
         self.counters: dict[str, str] = {}
-        """The uses of globals that it counts up, by their names."""
+        """The uses of globals and of unstored attributes that it counts up, by their names."""
         self.resets: set[str] = set()
-        """The globals that it sets otherwise. Those are no counters, but scratch space."""
+        """Those that it sets otherwise. They are no counters, but scratch space."""
         self.constants: dict[str, str] = {}
         self.calls: list[_Call] = []
         self.defaults: set[ast.expr] = set()
@@ -63,10 +63,16 @@ class _Summary:
 
 
 class Search:
-    """Searches the commands of one `State` class. `hints` has the types of its fields."""
+    """Searches the commands of one `State` class. `hints` has the types of its fields.
 
-    def __init__(self, files: Files, hints: Mapping[str, Any], command_class: type) -> None:
+    `is_reset` tells by its name whether a restore begins an attribute of their records again.
+    """
+
+    def __init__(
+        self, files: Files, hints: Mapping[str, Any], command_class: type, is_reset: Callable[[str], bool]
+    ) -> None:
         self._files = files
+        self._is_reset = is_reset
         self._hints = hints
         self._command_class = command_class
         self._summaries: dict[tuple[FunctionType, bool, bool], _Summary] = {}
@@ -165,6 +171,11 @@ class Search:
             loads = (each for each in nodes if isinstance(getattr(each, "ctx", None), ast.Load))
             if any(path_of(each) == path_of(target) and each not in ignored for each in loads):
                 summary.counters[last_name_of(target)] = names.place_of(target)
+        for target, counts in record_assignments_in(source, self._is_reset):
+            if counts:
+                summary.counters[last_name_of(target)] = f"{names.place_of(target)}, a counter that is no field"
+            else:
+                summary.resets.add(last_name_of(target))
 
     def _search(self, summary: _Summary, nodes: list[Any], names: Namespace, variables: Collection[str] = ()) -> None:
         calls = [each for each in nodes if type(each) is ast.Call]
