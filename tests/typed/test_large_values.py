@@ -18,7 +18,7 @@ from test_updates import agree
 
 import raftfast
 from allocations import blocks_at_each_line
-from raftfast.typed import router as routers
+from raftfast.typed import snapshots
 from raftfast.typed import sizes
 from raftfast.typed.containers.tables.fifo import keys_now
 from raftfast.typed.containers.tables.tables import Tables
@@ -119,8 +119,8 @@ def test_large_container_inside_others_is_freed_in_steps_and_never_changed() -> 
 
 
 def test_node_warns_once_before_its_state_reaches_the_limit(monkeypatch, caplog) -> None:
-    monkeypatch.setattr(routers, "MAX_STATE_BYTES", 400_000)
-    monkeypatch.setattr(routers, "MAX_TABLES_BYTES", 1000)
+    monkeypatch.setattr(snapshots, "MAX_STATE_BYTES", 400_000)
+    monkeypatch.setattr(snapshots, "MAX_TABLES_BYTES", 1000)
     monkeypatch.setattr(sizes, "MAX_RECORDS", 250_000)  # the pure package would warn of the records too
 
     def warnings(work: Callable[[], object]) -> list[str]:
@@ -142,7 +142,7 @@ def test_node_warns_once_before_its_state_reaches_the_limit(monkeypatch, caplog)
 
 @pytest.mark.parametrize(("name", "warns"), [("queue:a", True), ("set:a", True), ("dict:a", not raftfast.COMPILED)])
 def test_node_warns_of_many_items_unless_they_are_packed(monkeypatch, caplog, name: str, warns: bool) -> None:
-    monkeypatch.setattr(routers, "MAX_PLAIN_ITEMS", 4000)
+    monkeypatch.setattr(snapshots, "MAX_PLAIN_ITEMS", 4000)
     router = Router(None)
     router.tables._rows.write(name, dict.fromkeys(map(str, range(3000)), ""), 1, 0.0, 0.0)
     Router(None).restore(router.snapshot())

@@ -235,7 +235,7 @@ class CommandCode(Code):
         return int(self._inner.index)
 
     def is_agreed(self) -> bool:
-        return self._router.runs_agreed_program
+        return self._router.own_state.runs_agreed_program
 
     def fuller_members(self, node_id: str) -> list[str]:
         lacked = lacked_fields(self._router.tables)

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftfast.node import digest
+from raftfast.node import state_digest
 from wiring import Commands, Wiring
 
 
@@ -31,10 +31,10 @@ def test_digest_does_not_wait_for_a_compaction(machine: type[Commands], monkeypa
     world.run(0.1)
     host = world["a"]
     world.done(host.propose(b"1"))
-    *_, expected = digest.digest_steps(host.member)
+    *_, expected = state_digest.digest_steps(host.member)
     host.install_held = True
     host.compact()
     assert host.member.snapshot_calls.is_busy
     sleep = lambda seconds: pytest.fail("the digest has blocked the event loop")  # noqa: E731
-    monkeypatch.setattr(digest, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=sleep))
-    assert list(digest.digest_steps(host.member))[-1] == expected
+    monkeypatch.setattr(state_digest, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=sleep))
+    assert list(state_digest.digest_steps(host.member))[-1] == expected

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftfast import Config, Node
-from raftfast.node.digest import digest_steps
+from raftfast.node.state_digest import digest_steps
 from raftfast.testing import Cluster
 from wiring import Commands, Host, Wiring
 

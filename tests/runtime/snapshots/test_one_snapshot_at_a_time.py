@@ -15,8 +15,8 @@ import pytest
 from raftfast import Config, Node, State
 from raftfast.core.orders import SnapshotOrder
 from raftfast.machine_calls import SnapshotCalls
-from raftfast.node import digest
-from raftfast.node.digest import digest_steps
+from raftfast.node import state_digest
+from raftfast.node.state_digest import digest_steps
 from raftfast.runtime import procedures
 from raftfast.runtime.snapshots.compaction import Reason
 from raftfast.testing import CALM, Cluster, SimulationFailure
@@ -178,12 +178,12 @@ def test_error_of_a_digest_reaches_its_caller_and_not_the_node() -> None:
 
 
 def test_digest_gives_up_waiting_for_a_reader_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(digest, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    monkeypatch.setattr(state_digest, "time", SimpleNamespace(monotonic=itertools.count().__next__))
     host = lone_member(CopyOnSelf)
     *_, expected = digest_steps(host.member)
     host.compact()
     assert list(digest_steps(host.member))[-1] == expected
-    monkeypatch.setattr(digest, "time", None)  # it does not wait a second time
+    monkeypatch.setattr(state_digest, "time", None)  # it does not wait a second time
     assert list(digest_steps(host.member))[-1] == expected
 
 

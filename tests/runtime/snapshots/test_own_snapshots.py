@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftfast import Config, SnapshotError, StorageError
-from raftfast.node.digest import digest_steps
+from raftfast.node.state_digest import digest_steps
 from raftfast.runtime import procedures
 from raftfast.runtime.ready import waits_for
 from raftfast.runtime.snapshots.compaction import Reason

@@ -190,7 +190,7 @@ class ListNode(Shared[Any]):
                 )
                 node.install(first.snapshot())
                 node._store()
-            elif node._router.compares_fields_set():  # an old loss must not excuse a later difference
+            elif node._router.compared.has_fields_set():  # an old loss must not excuse a later difference
                 node._has_lost_fields_set = first._has_lost_fields_set
 
     async def compact(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftfast import LargeDict, State, command
-from raftfast.typed import router, sizes
+from raftfast.typed import router, sizes, snapshots
 
 
 @dataclass
@@ -77,8 +77,8 @@ def test_node_warns_at_three_quarters_of_its_own_limits(
 ) -> None:
     monkeypatch.setattr(sizes, "MAX_LARGE_KEYS", 1000)
     monkeypatch.setattr(sizes, "MAX_SCALARS", 1)
-    monkeypatch.setattr(router, "MAX_LARGE_STATE_BYTES", 200_000)
-    monkeypatch.setattr(router, "MAX_STATE_BYTES", 1)
+    monkeypatch.setattr(snapshots, "MAX_LARGE_STATE_BYTES", 200_000)
+    monkeypatch.setattr(snapshots, "MAX_STATE_BYTES", 1)
     writer, reader = (router.Router(shop("")()) for _ in range(2))
     writer.own.texts = dict.fromkeys(range(count), "x" * size)
     reader.restore(list(writer.snapshot()))

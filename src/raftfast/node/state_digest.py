@@ -1,4 +1,4 @@
-"""Computes `Node.state_digest` on the event loop."""
+"""Computes `Node.state_digest` on the event loop. The machine's `compared_part` says what it covers."""
 
 from __future__ import annotations
 

@@ -1,0 +1,94 @@
+"""Decides what a digest of a typed state covers, which is only what all sound members have alike.
+
+Members compare `Compared.state` (PROTOCOL 14). It is cheap for a large state, but an update or a sweep suspends it.
+`Node.state_digest` and the simulator need a result at each index, so they take `Compared.part_of` a snapshot.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import chain
+
+from raftfast.machine_calls import LiveSnapshot, Pieces, pieces_of
+from raftfast.version import DIGEST_FORM
+
+from .containers.tables.tables import Tables
+from .own_state import OwnState
+from .program_tables import lacked_fields
+from .snapshot_layout import split_snapshot
+from .state.capture import DigestCapture, without_details
+from .state.plan import ClusterSchema
+from .state.program import Program, as_read_by, without_fields_set
+from .state.state import State
+from .values.pieces import Part, finished
+from .values.records import FIELDS_SET
+
+
+class Compared:
+    def __init__(self, own: OwnState, tables: Tables) -> None:
+        self._own = own
+        self._tables = tables
+        self._layout: tuple[Program | None, str] = (None, "")
+        """The last result of `Plan.layout`, with its program."""
+
+    def state(self, is_loose: bool, is_brief: bool) -> tuple[str, Iterable[bytes]] | None:
+        """Returns what a digest covers, with the name of its form. `Code.compared_state` explains the arguments.
+
+        Returns None until the sweep has ended, unless `is_brief`: a digest converts all stale rows. A class with its
+        own `snapshot` is not compared during an update, in which its new attributes may differ.
+        """
+        own = self._own.state
+        form = f"{DIGEST_FORM} {is_brief}"
+        tables = tuple if is_brief else self._tables.compared_lines
+        if own is None:
+            return None if self._own.is_skipped and self._own.agreed is not None else (form, Pieces([]).prepend(tables()))
+        agreed = own._inner.schema.agreed
+        if agreed is None or (self._own.is_sweeping and not is_brief):
+            return None
+        if (agreed.is_first or self._own.has_user_snapshot()) and not self._own.runs_agreed_program:
+            return None
+        if not self._own.has_user_snapshot():
+            schema = None
+            if not self.has_fields_set():
+                agreed = without_fields_set(agreed)
+                schema = copy.copy(own._inner.schema)
+                schema.use(agreed)
+            if self._layout[0] != agreed:
+                self._layout = agreed, own._inner.plan.layout(as_read_by(own._inner.schema.program, agreed))
+            return f"{form} {self._layout[1]}", self._fields(own, schema, is_loose).prepend(tables())
+        compared = getattr(own, "compared_state", lambda: None)()
+        if compared is None:
+            return None
+        return f"{form} {compared[0]}", pieces_of(own, compared[1], "compared_state").prepend(tables())
+
+    def _fields(self, own: State, schema: ClusterSchema | None, is_loose: bool) -> Pieces:
+        """`schema` writes the fields in place of the state's own. The rows of a `LargeDict` need no pause here."""
+
+        def parts() -> Iterator[Part]:
+            self._own.convert()
+            yield from (schema or own._inner.schema).parts(vars(own), partial(DigestCapture, is_loose=is_loose))
+
+        finish = partial(ClusterSchema.finish, texts=finished)
+        kept_pages = (vars(own)[name]._pages.kept_pages for name in own._inner.plan.large)
+        if self._own.may_pause_long() or (any(kept_pages) and self._own.needs_pause()):
+            return LiveSnapshot((), parts(), finish)
+        return Pieces(finish(list(parts())))
+
+    def has_fields_set(self) -> bool:
+        """Returns False while a member has replaced a pydantic model. Its snapshots lack `model_fields_set`."""
+        return not any(FIELDS_SET in names for names in lacked_fields(self._tables).values())
+
+    def part_of(self, snapshot: Iterable[bytes]) -> Iterator[bytes]:
+        """Leaves out which objects the fields share."""
+        rest = iter(snapshot)
+        if self._own.state is not None and not self._own.has_user_snapshot():
+            head = b""
+            while b"\n" not in head and (piece := next(rest, None)) is not None:
+                head += piece
+            yield b"".join(head.partition(b"\n")[:2])
+            tables, rest = split_snapshot(chain([head], rest))
+            yield from tables
+            rest = without_details(rest)
+        yield from rest
