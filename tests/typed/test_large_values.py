@@ -18,8 +18,7 @@ from test_updates import agree
 
 import raftfast
 from allocations import blocks_at_each_line
-from raftfast.typed import snapshots
-from raftfast.typed import sizes
+from raftfast.typed import sizes, snapshots
 from raftfast.typed.containers.tables.fifo import keys_now
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.router import OWN, TABLES, Router

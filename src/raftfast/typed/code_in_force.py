@@ -97,7 +97,11 @@ class CodeTable(CodeInForce):
         return [(CODE, self._unchanged(), {_SOURCE: self._text}, 0.0)]
 
     def complete(self) -> None:
-        if self._lacks_commands and self._router.own_state.runs_agreed_program and self._tables.level() >= since.CODE_IN_FORCE:
+        if (
+            self._lacks_commands
+            and self._router.own_state.runs_agreed_program
+            and self._tables.level() >= since.CODE_IN_FORCE
+        ):
             self._write(_SOURCE, {_SOURCE: self._text})
 
     def put(self) -> None:

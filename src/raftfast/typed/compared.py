@@ -43,7 +43,9 @@ class Compared:
         form = f"{DIGEST_FORM} {is_brief}"
         tables = tuple if is_brief else self._tables.compared_lines
         if own is None:
-            return None if self._own.is_skipped and self._own.agreed is not None else (form, Pieces([]).prepend(tables()))
+            return (
+                None if self._own.is_skipped and self._own.agreed is not None else (form, Pieces([]).prepend(tables()))
+            )
         agreed = own._inner.schema.agreed
         if agreed is None or (self._own.is_sweeping and not is_brief):
             return None

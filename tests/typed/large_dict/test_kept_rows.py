@@ -37,12 +37,20 @@ class Order:
     counts: dict[str, int] = field(default_factory=dict)
 
 
+class lazy(cached_property):
+    pass
+
+
 @dataclass
 class Sheet:
     lines: list[int] = field(default_factory=list)
 
     @cached_property
     def first_total(self) -> int:
+        return sum(self.lines)
+
+    @lazy
+    def lazy_total(self) -> int:
         return sum(self.lines)
 
     @cached_property
@@ -209,10 +217,19 @@ def test_error_that_holds_a_value_keeps_no_cache_alive() -> None:
 
 
 @pytest.mark.parametrize("first", ["s.sheets[1]", "s.sheets.pop(1)"])
-def test_shared_row_has_no_cached_property_from_an_earlier_command(first: str) -> None:
-    shop = shop_after("s.sheets[1] = s.sheets[2] = Sheet()", f"x = {first}; x.first_total; x.lines.append(5)")
+@pytest.mark.parametrize("name", ["first_total", "lazy_total"])
+def test_shared_row_has_no_cached_property_from_an_earlier_command(first: str, name: str) -> None:
+    shop = shop_after("s.sheets[1] = s.sheets[2] = Sheet()", f"x = {first}; x.{name}; x.lines.append(5)")
     for each in (restored(shop), shop):
-        run(each, "assert s.sheets[2].first_total == 5")
+        run(each, f"assert s.sheets[2].{name} == 5")
+
+
+def test_log_of_level_5_finds_a_subclass_of_cached_property_filled() -> None:
+    shop = shop_after()
+    shop._inner.schema.level = 5
+    shop._inner.level = lambda: 5
+    run(shop, "s.sheets[1] = s.sheets[2] = Sheet()", "x = s.sheets[1]; x.lazy_total; x.first_total; x.lines.append(5)")
+    run(shop, "assert (s.sheets[2].lazy_total, s.sheets[2].first_total) == (0, 5)")
 
 
 # -- readers -----------------------------------------------------------------------------------------------------------
@@ -401,6 +418,7 @@ def test_row_from_an_earlier_level_is_split_on_all_members() -> None:
         "s.open[0].lines = []",
     )
     assert kept_count(shop) == 3
+    shop._inner.schema.level = 5
     shop._inner.level = lambda: 5
     run(shop, "d[a].lines.append(1)")
     assert (kept_count(shop), shop.orders[2,].lines) == (0, [])

@@ -8,6 +8,7 @@ from typing import Any
 
 from raftfast.typed.details.classes import Classes
 from raftfast.typed.details.outlines import attributes_of
+from raftfast.typed.values.cache_rules import is_cache_descriptor
 from raftfast.typed.values.inner_shapes import shapes_inside
 from raftfast.typed.values.losses import other_attributes
 from raftfast.typed.values.records import RecordShape
@@ -19,12 +20,12 @@ class Caches:
 
     def __init__(self, classes: Classes, records: Iterable[RecordShape]) -> None:
         self._classes = classes
-        self._properties: dict[type, list[str]] = {}
-        """The names under which descriptors such as `cached_property` may keep a value in a record."""
+        self._properties: dict[type, dict[str, object]] = {}
+        """Descriptors such as `cached_property`, by the names under which they may keep a value in a record."""
         self._fields: dict[type, tuple[frozenset[str], set[str]]] = {}
         """For a class with no room for a cache outside `__dict__`: its fields, and those that may hold records."""
         for record in records:
-            self._properties[record.kind] = _cached_names(record)
+            self._properties[record.kind] = _cached_properties(record)
             if not (record.adapter.is_dict or _has_other_slots(record)):
                 _, holders = self._fields.setdefault(record.kind, (frozenset(record.fields), set()))
                 for name, field in record.fields.items():
@@ -35,11 +36,12 @@ class Caches:
         """Returns whether a class has a cached property."""
         return bool(self._properties[record.kind])
 
-    def drop_properties(self, value: Any) -> None:
+    def drop_properties(self, value: Any, level: int) -> None:
         """Empties the cached properties of all records in a value."""
         for each in self._classes.reachable(value):
-            for name in self._properties.get(type(each), ()):
-                vars(each).pop(name, None)
+            for name, part in self._properties.get(type(each), {}).items():
+                if name in vars(each) and is_cache_descriptor(part, level):
+                    del vars(each)[name]
 
     def are_in(self, value: Any) -> bool:
         """Returns whether a record in a value without cycles has a cache."""
@@ -60,10 +62,10 @@ class Caches:
         return bool(names and names - attributes_of(shape, part).keys())
 
 
-def _cached_names(record: RecordShape) -> list[str]:
+def _cached_properties(record: RecordShape) -> dict[str, object]:
     usual, _ = names_of_class(record)
     parts = {name: getattr_static(record.kind, name) for name in (usual or set()) - record.fields.keys()}
-    return [name for name, part in parts.items() if name[:2] != "__" and "cached" in type(part).__name__.lower()]
+    return {name: part for name, part in parts.items() if name[:2] != "__" and is_cache_descriptor(part)}
 
 
 def _has_other_slots(record: RecordShape) -> bool:

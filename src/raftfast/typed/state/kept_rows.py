@@ -89,7 +89,7 @@ class KeptRows:
     def _drop_caches(self, remember: Callable[[Any, bool], None], value: Any, is_decoded: bool) -> None:
         """A member that has restored an object lacks its cached properties. So a command finds them on no member."""
         if not is_decoded:
-            self._caches.drop_properties(value)
+            self._caches.drop_properties(value, self._schema.level)
         remember(value, is_decoded)
 
     def decide(self, fields: dict[str, Any], is_review_due: bool) -> dict[str, set[Any]]:

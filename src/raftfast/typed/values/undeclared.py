@@ -16,6 +16,7 @@ from typing import Any
 
 from .annotations import class_variables
 from .attribute_writes import Method, Way, Write, methods_of, name_of
+from .cache_rules import is_cache_name
 from .local_values import VARYING_NAMES
 from .own_code import is_library
 
@@ -67,7 +68,7 @@ class ClassCode:
 
     def _is_cache(self, name: str) -> bool:
         """Returns whether the class says that an attribute is no data."""
-        return name in self._declared or "cache" in name.lower()
+        return name in self._declared or is_cache_name(name)
 
     # ------------------------------------------------------------------ computed attributes
 
