@@ -6,6 +6,7 @@ import hmac
 import inspect
 import json
 import os
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -27,8 +28,11 @@ _Keys = Callable[[], Sequence[bytes]]
 _SOURCE, _CONSTANTS, _KEY, _ORDERS = "its source", "its constants", "its key", "its orders"
 """The entries in the record of a method. Each has a blank, so that raftfast 0.18 takes none for a function's name."""
 
-_PARTS = "all parts"
-"""Stands among the commands of a record, for the same reason."""
+_PARTS, _PYTHON = "all parts", "the Python"
+"""Stand among the commands of a record, for the same reason."""
+
+PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
+"""Another one may compute another result from the same source, as 3.12 did for a `sum` of floats."""
 
 
 class _Method(NamedTuple):
@@ -204,11 +208,17 @@ class CommandCode(Code):
     def text(self) -> str:  # type: ignore[override]
         key = next(iter(self._keys()), b"")
         if key != self._text[0]:
-            methods, rows = self._methods, self._commands.parts.rows
-            records = {name: {at: each.record(key) for at, each in methods[name].items()} for name in methods}
-            text = json.dumps([self._inner.plan.version, {**records, _PARTS: rows}], sort_keys=True)
-            self._text = key, text if rows else ""
+            self._text = key, self._text_with({_PYTHON: PYTHON_VERSION})
         return self._text[1]
+
+    def compared_text(self) -> str:
+        return self._text_with({})
+
+    def _text_with(self, more: dict[str, str]) -> str:
+        key = next(iter(self._keys()), b"")
+        methods, rows = self._methods, self._commands.parts.rows
+        records = {name: {at: each.record(key) for at, each in methods[name].items()} for name in methods}
+        return json.dumps([self._inner.plan.version, {**records, _PARTS: rows, **more}], sort_keys=True) if rows else ""
 
     def changes_since(self, text: str) -> list[CodeChange]:
         """Compares the methods for each version from that of the present state on, because the log may have all."""
@@ -216,6 +226,8 @@ class CommandCode(Code):
             return []
         old_version, old = json.loads(text)
         old_parts = Parts(old.get(_PARTS, ()))
+        old_python = old.get(_PYTHON, PYTHON_VERSION)  # raftfast 0.18 records none
+        of_python = [] if old_python == PYTHON_VERSION else [f"Python from {old_python} to {PYTHON_VERSION}"]
         agreed = self._inner.schema.agreed
         vouched_for = os.environ.get(self.way_out, "").replace(",", " ").split()
         changes = []
@@ -226,7 +238,7 @@ class CommandCode(Code):
             versions = {first, *(int(each) for each in (*old[name], *self._methods[name]) if each)}
             for version in sorted(each for each in versions if first <= each <= max(first, old_version)):
                 now, before = _at_version(self._methods[name], version), _at_version(old[name], version)
-                if parts := self._commands.changed_parts(now, before, old_parts, self._keys()):
+                if parts := self._commands.changed_parts(now, before, old_parts, self._keys()) or of_python:
                     changes.append(CodeChange(name, OWN + f"{name} ".encode(), BODY if BODY in parts else min(parts)))
                     break
         return changes

@@ -22,8 +22,10 @@ from raftfast.core.member import Need
 from raftfast.core.member.doubt import Doubt
 from raftfast.node.internals import run_of
 from raftfast.runtime.divergence.changed_code import CodeWatch
+from raftfast.runtime.divergence.digests import Digests
 from raftfast.runtime.snapshots.compaction import Compaction, Reason
 from raftfast.testing import Cluster
+from raftfast.typed import command_code
 from written_releases import Releases
 
 pytestmark = pytest.mark.medium
@@ -86,6 +88,48 @@ async def test_killed_lone_node_refuses_and_names_both_ways_out(shops, tmp_path,
             pass
     async with Node(folder, state=shops["changed"](), mode=mode) as node:
         assert node.state.balance == balance
+
+
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("way_out", ["the previous Python", "the variable"])
+async def test_killed_lone_node_refuses_another_python(shops, tmp_path, monkeypatch, way_out: str) -> None:
+    folder = tmp_path / "data"
+    monkeypatch.setattr(command_code, "PYTHON_VERSION", "3.15")
+    await pay_and_die(folder, shops["first"])
+    monkeypatch.setattr(command_code, "PYTHON_VERSION", "3.16")
+    with pytest.raises(StorageError, match=r"calls of pay, .* Python from 3\.15 to 3\.16\. .*RAFTFAST_REPLAY=pay "):
+        await Node(folder, state=shops["first"]()).start()
+    if way_out == "the variable":
+        monkeypatch.setenv("RAFTFAST_REPLAY", "pay")
+    else:
+        with monkeypatch.context() as patch:
+            patch.setattr(command_code, "PYTHON_VERSION", "3.15")
+            async with Node(folder, state=shops["first"]()):
+                pass
+    async with Node(folder, state=shops["first"]()) as node:
+        assert node.state.balance == 100
+
+
+@pytest.mark.usefixtures("quick_comparisons", "never_quiet")
+@pytest.mark.parametrize(("end", "snapshots"), [("stop", 0), ("abort", 1)])
+async def test_member_with_another_python_has_the_code_of_the_others(shops, monkeypatch, end, snapshots) -> None:
+    codes = set()
+    initialize = Digests.__init__
+
+    def note_code(digests: Digests, *args: Any) -> None:
+        initialize(digests, *args)
+        codes.add(digests._code_digest)
+
+    monkeypatch.setattr(Digests, "__init__", note_code)
+    async with Cluster(3, state=shops["first"]) as cluster:
+        await paid_and_killed(cluster, [0] if end == "abort" else [])
+        monkeypatch.setattr(command_code, "PYTHON_VERSION", "4.0")
+        await deployed(cluster, [], shops["first"], [0])
+        await cluster.nodes[0].state.pay(1)
+        await until(lambda: [node.state.balance for node in cluster.nodes] == [101] * 3)
+        assert counted(cluster.nodes, "snapshots_installed") == snapshots
+        assert [node._member().sessions.unconfirmed for node in cluster.nodes] == [(0, 0)] * 3
+        assert len(codes) == 1
 
 
 @pytest.mark.usefixtures("never_quiet")

@@ -112,7 +112,7 @@ class Digests:
         self._driver = driver
         self._member = driver.member
         self._code = code
-        self._code_digest = hash_of([code.text.encode()])
+        self._code_digest = hash_of([code.compared_text().encode()])
         self.seconds = 0.0
         """The cost of the last digest: its CPU time, and the time for which calls have waited."""
         self.ended_at = driver.world.clock()

@@ -75,7 +75,7 @@ class Code:
     """The commands of a state machine. This class stands for those whose source is unknown."""
 
     text = ""
-    """Describes the source, to be stored. Empty if it is unknown."""
+    """Describes the source and the Python that runs it, to be stored. Empty if the source is unknown."""
 
     refusals: Sequence[str] = ()
     """The error for each command that may not be called, because it is nondeterministic."""
@@ -92,6 +92,10 @@ class Code:
 
     make_spare: Callable[[], Spare] | None = None
     """None if a second machine might share files or other resources with the first."""
+
+    def compared_text(self) -> str:
+        """Returns `text` without the version of Python, in which the members of a sound cluster may differ."""
+        return self.text
 
     def changes_since(self, text: str) -> list[CodeChange]:
         """Returns the commands that would replay the log otherwise than those which `text` describes."""
