@@ -1,7 +1,8 @@
-"""The compiled twin writes the usual UUIDs and times by itself. Its texts are those of the standard library."""
+"""The compiled twin converts the usual values by itself. Its texts are those of the standard library."""
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 from uuid import UUID
@@ -59,3 +60,24 @@ def test_uuid_with_another_kind_of_integer_is_written_in_a_snapshot() -> None:
     value: Any = [(key, datetime.min)] * 3
     for form in FORMS[3]:
         assert form.decode_pieces(form.pieces(value, size=150))[0][0] == UUID(int=7)
+
+
+@pytest.mark.parametrize("impl", IMPLEMENTATIONS)
+def test_numbers_of_each_length_have_the_usual_text(impl: str) -> None:
+    form = Form(list[float], twin=load_twin(impl, "codec"))
+    whole = [sign * (10**power + step) for power in range(21) for step in (-1, 0, 1) for sign in (1, -1)]
+    numbers = [*whole, 2**63 - 1, -(2**63), *(each / divisor for each in whole for divisor in (1, 10, 100, 1000))]
+    text = json.dumps(numbers, separators=(",", ":"))
+    assert form.write(numbers) == text
+    assert form.decode(text) == numbers
+
+
+@pytest.mark.parametrize("impl", IMPLEMENTATIONS)
+@pytest.mark.parametrize("odd", ["", "é", '"', "\\", "\n", "\x7f"])
+def test_string_is_read_wherever_its_end_or_an_odd_character_is(impl: str, odd: str) -> None:
+    form = Form(list[str], twin=load_twin(impl, "codec"))
+    for before in range(18):
+        for after in range(10):
+            for following in ([], ["é"], ["plain text"]):
+                value = ["a" * before + odd + "b" * after, *following]
+                assert form.decode(json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()) == value

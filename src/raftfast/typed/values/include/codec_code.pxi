@@ -86,7 +86,7 @@ cdef bint save_parts(list saved, _Node node, object value, int depth) except -1:
         values = values_of(node, value)
         parts = []
         for field in node.parts:
-            item = field_value(node, field, value, values)
+            item = field_value(node, <PyObject*>field, value, values)
             if not save_field(saved, node, field, item, depth - 1):
                 return False
             (<list>parts).append(item)
