@@ -114,6 +114,22 @@ def test_hook_that_fails_gets_no_second_try_with_what_it_has_changed(twin: Modul
         Form(complex, twin=twin).decode("[1,0]")
 
 
+@pytest.mark.usefixtures("hooks")
+def test_snapshot_converts_each_of_many_records_once(twin: ModuleType) -> None:
+    class Code(str):
+        pass
+
+    encoded = []
+    raftfast.store_as(Code, str, lambda value: encoded.append(value) or str.__str__(value), Code)
+    record = make_dataclass("Voucher", [("code", Code)])
+    form = Form(list[record], twin=twin)
+    vouchers = [record(Code(n)) for n in range(200)]
+    encoded.clear()
+    pieces = list(form.pieces(vouchers, size=1000))
+    assert encoded == [each.code for each in vouchers]
+    assert b"".join(pieces) == form.encode(vouchers)
+
+
 def test_code_of_a_record_changes_no_part_of_it(twin: ModuleType, caplog: pytest.LogCaptureFixture) -> None:
     records.warn_of_error.cache_clear()
     form = Form(list[Spoiled], twin=twin)

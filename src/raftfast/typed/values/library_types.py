@@ -52,7 +52,9 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
     """Returns the hook for a class, or None if it has none. `hint` is the class with its arguments."""
     arguments = get_args(hint)
     if kind in _ADDRESSES:
-        return Hook(kind, str, _address, kind, (kind(_ADDRESSES[kind]),), is_lossless=kind is ipaddress.IPv4Address)
+        example = kind(_ADDRESSES[kind])
+        encode = _address if example.version == 6 else str
+        return Hook(kind, str, encode, kind, (example,), is_lossless=kind is ipaddress.IPv4Address)
     if kind is OrderedDict:
         return Hook(kind, dict[arguments or (str, Any)], dict, kind, is_lossless=True)  # type: ignore[misc]
     if kind is Counter:
