@@ -47,6 +47,7 @@ import pydantic
 
 import busy_service
 import raftfast
+from field_types import AddressUser, CheckedUser, DequeUser, TimedUser, UrlUser, timed_user
 from fixed_load import (
     MEMBERS,
     NEW_MEMBER,
@@ -153,6 +154,11 @@ KINDS = {
     "plain": Kind("a dict field, plain dataclasses", LoadedStateMember, User, 250_000),
     "list": Kind("a dict field, dataclasses with a list", LoadedStateMember, TaggedUser, 100_000),
     "pydantic": Kind("a dict field, pydantic models", LoadedStateMember, ModelUser, 50_000),
+    "checked": Kind("a dict field, dataclasses with `__post_init__`", LoadedStateMember, CheckedUser, 250_000),
+    "times": Kind("a dict field, slots, a zone and a `timedelta`", LoadedStateMember, TimedUser, 250_000, timed_user),
+    "deque": Kind("a dict field, dataclasses with a `deque`", LoadedStateMember, DequeUser, 100_000),
+    "address": Kind("a dict field, dataclasses with an `IPv4Address`", LoadedStateMember, AddressUser, 50_000),
+    "url": Kind("a dict field, dataclasses with a URL", LoadedStateMember, UrlUser, 20_000),
 }
 
 

@@ -253,6 +253,14 @@ def test_each_slow_field_of_a_record_counts_if_it_is_set(warnings, value, number
     assert f"about {2 * number:,} values of the type {type(value).__name__}" in line
 
 
+@pytest.mark.parametrize("hint", [deque[int], Counter[str], OrderedDict[str, int]])
+def test_container_in_a_field_counts_as_a_list_does(warnings, hint) -> None:
+    visit = make_dataclass("Visit", [("recent", hint)])
+    visits = [visit(hint()) for _ in range(sizes.MAX_NESTED_RECORDS * 76 // 100)]
+    (line,) = warnings(router_of(visits=(list[visit], visits)))
+    assert "records of the class Visit, and the State is at 76 % " in line
+
+
 def test_fields_share_the_limit_and_the_heaviest_is_named(warnings) -> None:
     flat = (list[Flat], many(Flat, sizes.MAX_FLAT_RECORDS * 3 // 10))
     plain = (list[Plain], many(Plain, sizes.MAX_RECORDS // 2))
