@@ -6,9 +6,11 @@ It imports nothing. Only records in the hints, their subclasses, and the functio
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict, deque
+from collections.abc import Iterator
 from enum import Enum, Flag
 from functools import cached_property, partial
 from inspect import getattr_static, ismemberdescriptor
+from itertools import chain
 from typing import Any
 
 from raftfast.typed.values import walk
@@ -29,7 +31,6 @@ from .record_code import RecordCode
 _ORDER = {"value": 0, "class": 0, "same": 1}
 """These kinds replace objects, so they come before all that refer to objects."""
 
-_PLAIN = (list, dict)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 
 
@@ -53,9 +54,11 @@ class DetailReader:
         """The records whose code must wait for the linker."""
         self._moved: dict[str, Any] = {}
         """The new first place of each shared value whose first place was in a field that this program has deleted."""
-        self._shared: set[int] = set()
-        self._later_paths: list[list[Any]] = []
-        """The paths at which a shared value comes again."""
+        self._shared: list[Any] = []
+        self._shared_ids: set[int] = set()
+        """Takes over the values in `_shared` when it is needed, which is only for records with code."""
+        self._sharing: list[Any] = []
+        """The details of the kind "same"."""
         self._outdated: dict[int, tuple[int, Any]] = {}
         """The records with code of their own in which a part was replaced, each with the depth of that part."""
         self._attributes: list[tuple[Any, str, Any]] = []
@@ -65,11 +68,13 @@ class DetailReader:
         """The position, the key if any, and the value of each item that the caller must still add to its field."""
 
     def apply(self, details: list[Any]) -> None:
-        """Applies stored details. Raises Unreadable."""
+        """Applies stored details, once. Raises Unreadable."""
         try:
-            for kind, path, *data in sorted(details, key=lambda detail: _ORDER.get(detail[0], len(_ORDER))):
-                if kind != "same" or not self._share_item(path, *data):
-                    self._apply(kind, path, data)
+            replacing, _, others = stages = list[Any](), self._sharing, list[Any]()
+            for detail in details:
+                stages[_ORDER.get(detail[0], -1)].append(detail)
+            for kind, path, *data in chain(replacing, self._share_items(), others):
+                self._share(path, *data) if kind == "same" else self._apply(kind, path, data)
             for _, record in sorted(self._outdated.values(), key=lambda each: each[0]):
                 self._code.run(record)
             self._code.undo()
@@ -78,17 +83,15 @@ class DetailReader:
             raise
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:
             raise Malformed(f"has a detail that does not fit ({type(error).__name__})") from None
+        finally:
+            del self._code  # it refers back to this reader, which would keep all details until a full collection
 
     def _apply(self, kind: str, path: list[Any], data: list[Any]) -> None:
         if kind in ("field", "item"):
             self._add(kind, *path, *data)
             return
         value = self._at(path)
-        if kind == "same":
-            self._later_paths.append(path)
-            if value is not ABSENT:
-                self._share(path, value, *data)
-        elif kind == "attribute":
+        if kind == "attribute":
             name, description = data
             self._attributes.append((value, name, self._whole(description)))
         elif kind == "no attribute":
@@ -111,8 +114,8 @@ class DetailReader:
 
     @cached_property
     def _later_places(self) -> set[str]:
-        """`_ORDER` has completed `_later_paths` before any detail needs this."""
-        return set(map(repr, self._later_paths))
+        """The paths at which a shared value comes again."""
+        return {repr(path) for _, path, _ in self._sharing}
 
     def _add(self, kind: str, name: str, *data: Any) -> None:
         outline = self._outlines.get(name)
@@ -136,26 +139,31 @@ class DetailReader:
         hash(built[0] if is_dict else None)
         self.items.setdefault(name, []).append([position, *built])
 
-    def _share_item(self, path: list[Any], first: list[Any]) -> bool:
-        """Does quickly what `_apply` does if both places are items of plain lists or dicts. Returns whether it did."""
-        if len(path) != 2 or len(first) != 2 or path[0] not in self._outlines or first[0] not in self._outlines:
-            return False
-        items: Any = self._fields.get(path[0])
-        others: Any = self._fields.get(first[0])
-        if type(items) not in _PLAIN or type(others) not in _PLAIN:
-            return False
-        try:
-            value, shared = items[path[1]], others[first[1]]
-        except LookupError, TypeError:  # the step is the position of a key, or does not fit
-            return False
-        if type(value) is not type(shared):
-            return False
-        items[path[1]] = shared
-        self._later_paths.append(path)
-        self._shared.add(id(shared))
-        return True
+    def _share_items(self) -> Iterator[Any]:
+        """Does quickly what `_share` does if both places are items of plain lists or dicts. Yields the other ones."""
+        plain = self._plain_fields()
+        for detail in self._sharing:
+            is_pair = len(detail) == 3 and len(path := detail[1]) == 2 and len(first := detail[2]) == 2
+            if is_pair and path[0] in plain and first[0] in plain:
+                items = plain[path[0]]
+                try:
+                    if type(items[path[1]]) is type(shared := plain[first[0]][first[1]]):
+                        items[path[1]] = shared
+                        self._shared.append(shared)
+                        continue
+                except LookupError, TypeError:  # the step is the position of a key, or does not fit
+                    pass
+            yield detail
+            if len(detail[1]) == 1:  # it has replaced a whole field
+                plain = self._plain_fields()
 
-    def _share(self, path: list[Any], value: Any, first: list[Any]) -> None:
+    def _plain_fields(self) -> dict[str, Any]:
+        """Returns each field by its name. One that is no plain list or dict is None, which has no items."""
+        return {name: each if type(each := self._fields.get(name)) in (list, dict) else None for name in self._outlines}
+
+    def _share(self, path: list[Any], first: list[Any]) -> None:
+        if (value := self._at(path)) is ABSENT:
+            return
         shared = self._at(first)
         if shared is ABSENT:
             shared = self._moved.setdefault(repr(first), value)
@@ -163,7 +171,7 @@ class DetailReader:
             raise Unreadable("has a dict that is in another place too, so it can't be a LargeDict")
         if base_of(shared) is not base_of(value) or (base_of(value) is None and type(shared) is not type(value)):
             raise Unreadable("has one object in two places, and the type of one has changed")
-        self._shared.add(id(shared))
+        self._shared.append(shared)
         self._put(self._fields, path, shared)
 
     def _replace_keys(self, path: list[Any], value: Any, keys: list[Any]) -> None:
@@ -278,7 +286,9 @@ class DetailReader:
             vars(value)[name] = attribute
 
     def _keep_attributes(self, shape: RecordShape, record: Any) -> None:
-        if id(record) in self._shared:  # its first place has given it its attributes
+        self._shared_ids.update(map(id, self._shared))
+        self._shared.clear()
+        if id(record) in self._shared_ids:  # its first place has given it its attributes
             self._attributes[:0] = [(record, *each) for each in attributes_of(shape, record).items()]
 
     # ------------------------------------------------------------------ descriptions
