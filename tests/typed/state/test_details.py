@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import json
 import sys
 import threading
 import time
+import weakref
 from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, timedelta, tzinfo
@@ -24,6 +26,7 @@ import pytest
 
 import raftfast
 from raftfast import LargeDict, SnapshotError, State, command
+from raftfast.typed.details import writing
 from raftfast.typed.router import OWN, Router
 from raftfast.typed.state import capture
 from raftfast.typed.values.library_types import masked
@@ -353,6 +356,56 @@ def test_only_changed_attributes_of_own_code_are_stored() -> None:
     pages = restored(state).pages
     assert (pages[9].visits, pages[9].upper, hasattr(pages[1], "upper")) == (3, "A", False)
     assert pages[9].rules is RULES
+
+
+@dataclass
+class Mail:
+    address: str
+    tags: list[str] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.user, _, self.domain = self.address.partition("@")
+        self.opened = 0
+
+
+@dataclass(kw_only=True)
+class Thread:
+    first: Mail
+    title: str
+
+    def __post_init__(self) -> None:
+        self.heading = f"{self.title} from {self.first.user}"
+
+
+@pytest.mark.usefixtures("_pieces")
+@pytest.mark.parametrize(
+    ("change", "details"),
+    [
+        ("pass", []),
+        ("m.domain = m.user", [["attribute", "domain", "u"]]),
+        ("m.user = 'x'; m.domain = 'y'", [["attribute", "domain", "y"], ["attribute", "user", "x"]]),
+        ("m.opened = False", [["attribute", "opened", False]]),
+        ("m.opened = [0]", [["attribute", "opened", {"list": [0]}]]),
+        ("m.zone = m.age = 1", [["attribute", "age", 1], ["attribute", "zone", 1]]),
+        ("del m.user", [["no attribute", "user"]]),
+        ("m.users = m.user; del m.user", [["attribute", "users", "u"], ["no attribute", "user"]]),
+    ],
+)
+def test_changed_attribute_is_found_in_each_group_of_copies(
+    monkeypatch: pytest.MonkeyPatch, change: str, details: list[Any]
+) -> None:
+    """A group has a few records here, and the long one goes alone."""
+    monkeypatch.setattr(writing, "_COPIED_BYTES", 400)
+    kind = state_with(mails=dict[int, Mail], threads=list[Thread])
+    fill = "s.mails.update({n: Mail(f'u@{n}', ['t' * 500] * (n == 6)) for n in range(14)})"
+    for at in range(14):
+        state = after(kind, fill, "s.threads += [Thread(first=Mail('u@a'), title=t) for t in 'ab']")
+        for mail in (state.mails[at], state.threads[1].first):
+            exec(change, {"m": mail})
+        stored = json.loads(b"".join(state.snapshot())).get("#", [])
+        for path in (["mails", at], ["threads", 1, "first"]):
+            assert [[name, *data] for name, where, *data in stored if where == path] == details
+        assert len(stored) == 2 * len(details)
 
 
 def test_cached_property_in_a_slot_is_no_attribute() -> None:
@@ -722,6 +775,70 @@ def test_forged_detail_imports_nothing_and_runs_no_code(detail: Any, is_read: bo
         with pytest.raises(SnapshotError):
             state.restore([text])
     assert (RAN, Status.NEW.value, "antigravity" in sys.modules) == ([], "new", False)
+
+
+def with_details(*details: Any) -> Any:
+    state = state_with(a=list[User], b=list[User], c=list[User], texts=list[list[str]])()
+    stored = {name: [{"name": name}] for name in "abc"} | {"texts": [[]], "#": details}
+    state.restore([json.dumps(stored, separators=(",", ":")).encode()])
+    return state
+
+
+def test_shared_item_goes_into_the_list_that_its_field_has_by_then() -> None:
+    state = with_details(["same", ["b"], ["a"]], ["same", ["b", 0], ["c", 0]])
+    assert state.a is state.b
+    assert state.a[0] is state.c[0]
+
+
+def test_details_that_replace_objects_are_applied_first() -> None:
+    value = {"record": f"{__name__}:User", "fields": {"name": "new", "tags": {"list": []}}}
+    state = with_details(["attribute", ["b", 0], "seen", 1], ["same", ["b", 0], ["a", 0]], ["value", ["a", 0], value])
+    assert state.a[0] is state.b[0]
+    assert (state.a[0].name, state.a[0].seen) == ("new", 1)
+
+
+@pytest.mark.parametrize(
+    ("data", "text"),
+    [
+        ([], "ValueError"),
+        ([["b", 0]], "TypeError"),
+        ([["b", 0], ["a", 0], 1], "TypeError"),
+        ([["b", 1], ["a", 0]], "IndexError"),
+        ([["b", 0], ["a", "x"]], "TypeError"),
+        ([["b", 0], ["texts", 0]], "the type of one has changed"),
+    ],
+)
+def test_shared_item_that_does_not_fit_is_refused(data: list[Any], text: str) -> None:
+    with pytest.raises(SnapshotError, match=text):
+        with_details(["same", *data])
+
+
+@dataclass
+class Ticket:
+    status: str
+
+    def __post_init__(self) -> None:
+        self.made_with = type(self.status).__name__
+
+
+@pytest.mark.parametrize("line", ["s.b += s.a", "s.one = s.a[0]"])
+def test_shared_record_keeps_its_attributes_when_its_code_runs_again(line: str) -> None:
+    kind = state_with(a=list[Ticket], b=list[Ticket], one=Ticket | None)
+    state = restored(after(kind, "s.a.append(Ticket('new')); s.a[0].status = Status.NEW", line))
+    assert (state.a[0].status is Status.NEW, state.a[0].made_with) == (True, "str")
+
+
+def test_restore_leaves_no_reference_to_a_shared_record() -> None:
+    state = after(state_with(a=list[User], b=list[User]), "s.a.append(User()); s.b += s.a")
+    text = list(state.snapshot())
+    gc.disable()
+    try:
+        state.restore(text)
+        user = weakref.ref(state.a.pop())
+        state.b.clear()
+        assert user() is None
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize(

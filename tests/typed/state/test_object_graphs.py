@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import dataclass
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -14,6 +15,7 @@ from object_graphs import ALL, LARGE, PLAIN, USUAL, change, drawn_state, parts_o
 from raftfast import SnapshotError
 from raftfast.typed.details.outlines import outline_of
 from raftfast.typed.state import capture
+from raftfast.typed.values.encoding import form_of
 from twins import IMPLEMENTATIONS, load_twin
 
 
@@ -78,6 +80,50 @@ def test_twins_of_the_walk_find_the_same() -> None:
     for seed in range(60):
         state = drawn_state(PLAIN, seed, [*ALL, "wrong types"], 25)
         assert findings(state, load_twin("c", "walk")) == findings(state, load_twin("py", "walk")), seed
+
+
+@dataclass(unsafe_hash=True)
+class Seat:
+    number: int
+
+
+@pytest.mark.parametrize("twin", IMPLEMENTATIONS)
+def test_walk_takes_just_the_items_in_its_ranges(twin: str) -> None:
+    """Each has an attribute. The text leaves out the item at 4, and the key at 6 has another hash by now."""
+    walk = load_twin(twin, "walk")
+    outline = outline_of(form_of(dict[Seat, Seat]).shape, walk)
+    seats = {Seat(n): Seat(n) for n in range(9)}
+    for number in range(9):
+        vars(seats[Seat(number)])["seen"] = number
+    list(seats)[6].number = 99
+    found = walk.Walk({id(seats): (seats, outline.shape, [(1, 3, 0), (5, 7, 1)])})
+    found.visit(outline, (), seats)
+    assert [(path, seen) for path, _, seen, _ in found.attributes] == [(((n - (n > 4),),), n) for n in (1, 2, 5, 6)]
+    assert [path for path, _, _ in found.keyed] == [()]
+
+
+@pytest.mark.parametrize("twin", IMPLEMENTATIONS)
+def test_walk_strikes_only_what_a_copy_has_in_the_same_place(twin: str) -> None:
+    walk = load_twin(twin, "walk")
+    copies = [Seat(n) for n in range(6)]
+    for copy in copies:
+        vars(copy).update(row=1, aisle=0.0)
+    own = [
+        [((0,), "aisle", 0.0), ((0,), "row", 1)],
+        [((1,), "aisle", -0.0), ((1,), "row", 1)],
+        [((2,), "aisle", 0.0), ((2, "inner"), "row", 1)],
+        [((3,), "aisle", 0.0)],
+        [((4,), "aisle", 0.0), ((4,), "rows", 1)],
+        [((5,), "aisle", 0.0), ((5,), "row", 1)],
+    ]
+    attributes: list[Any] = [((), "of no such record", 1)]
+    places: list[Any] = []
+    for number, each in enumerate(own):
+        places += (number,), len(attributes), len(attributes) + len(each)
+        attributes += each
+    are_left = bytearray([1] * len(attributes))
+    others = walk.Walk().strike_derived(outline_of(form_of(Seat).shape, walk), copies, places, attributes, are_left)
+    assert (others, list(are_left)) == ([1, 2, 3, 4], [1, 0, 0, *[1] * 7, 0, 0])
 
 
 def places_in(stored: Any) -> Iterator[tuple[Any, Any]]:

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import Enum
-from itertools import chain, compress, count, islice, repeat
-from operator import is_not, itemgetter
+from itertools import chain, compress, count, islice
+from operator import itemgetter
 from typing import Any
 
 from raftfast.typed.values import walk
@@ -66,8 +66,8 @@ class Details:
         """The attributes of subclasses of containers: first their values, and then their details."""
         self._described: dict[int, Any] = {}
         """By its number in the walk, the description of each attribute that does not describe itself."""
-        self._deriving: list[tuple[Any, Iterable[bytes]]] = []
-        """The records of `Walk.deriving` in groups: the codec of such a list, and the text of its items."""
+        self._deriving: dict[walk.Outline, list[Iterable[bytes]]] = {}
+        """The texts of the records of `Walk.deriving`, in groups."""
         self._members: list[tuple[Path, walk.Outline, Any]] = []
         """The odd values that are members of enums. They can't change, so they wait for the second stage."""
         path: Path = ("",)
@@ -146,10 +146,11 @@ class Details:
                     self._described[at] = self._derived.described(self._describer, value)
         for outline, (listed, _) in self._found.deriving.items():
             codec, records = _list_codec(outline), iter(listed)
+            groups = self._deriving[outline] = []
             while any((drafted := codec.draft(None, records, _DEPTH, _COPIED_BYTES))[1:]):
                 draft, number, left = drafted
-                self._deriving += [(codec, draft)] * bool(number)
-                self._deriving += [(codec, [codec.encode([each], _DEPTH)[1:-1]]) for each in left]
+                groups += [draft] * bool(number)
+                groups += [[codec.encode([each], _DEPTH)[1:-1]] for each in left]
 
     def finish(self) -> tuple[int | None, Iterator[Detail]]:
         """Returns the checksum of what all sound members agree on, or None if that is nothing; and the details.
@@ -191,32 +192,37 @@ class Details:
     def _attributes(self) -> Iterator[Detail]:
         """Yields the attributes that reading would not give back. That runs the code of their classes."""
         attributes = self._found.attributes
-        described = list(map(self._described.get, count(), map(_VALUE, attributes)))
+        are_left = bytearray([True]) * len(attributes)
         lacking: list[tuple[Path, str]] = []
-        groups = (codec.decode(b"[%b]" % b"".join(texts), _DEPTH) for codec, texts in self._deriving)
-        places = chain.from_iterable(
-            zip(repeat(outline), each[::3], each[1::3], each[2::3])
-            for outline, (_, each) in self._found.deriving.items()
-        )
-        has_scalars = walk.Walk().has_scalars
-        for (outline, path, start, stop), copy in zip(places, chain.from_iterable(groups), strict=True):
-            if has_scalars(outline, path, copy, attributes[start:stop]):
-                described[start:stop] = [NO_DATA] * (stop - start)
-                continue
-            own = {attributes[at][:2]: described[at] for at in range(start, stop)}
+        for outline, copy, path, start, stop in self._unlike_copies(are_left):
+            own = {attributes[at][:2]: self._described.get(at, attributes[at][2]) for at in range(start, stop)}
             # Numbers never match: a description that has one must stay, because a later one refers to it.
             changed = self._derived.changed(own, outline, path, copy, step=-1)
             for at in range(start, stop):
-                if attributes[at][:2] not in changed and not _has_number(described[at]):
-                    described[at] = NO_DATA
+                are_left[at] = attributes[at][:2] in changed or _has_number(self._described.get(at))
             lacking += [key for key, each in changed.items() if each is ABSENT]
-        are_data = map(is_not, described, repeat(NO_DATA))
-        for (path, name, _, _), description in compress(zip(attributes, described, strict=True), are_data):
+        for at in compress(count(), are_left):
+            path, name, value, _ = attributes[at]
+            description = self._described.get(at, value)
             if type(description) is Constant:
                 description = Describer(self._derived.classes, {}).attribute(self._constants[description.identity])
             if description is not NO_DATA:
                 yield "attribute", path, name, description
         yield from (("no attribute", *key) for key in lacking)
+
+    def _unlike_copies(self, are_left: bytearray) -> Iterator[tuple[Any, ...]]:
+        """Reads the records with code again. Clears in `are_left` the attributes of those that get the same scalars.
+
+        Yields the outline, the copy and the place of each other one.
+        """
+        strike_derived = walk.Walk().strike_derived
+        for outline, groups in self._deriving.items():
+            rest = iter(self._found.deriving[outline][1])
+            for texts in groups:
+                copies = _list_codec(outline).decode(b"[%b]" % b"".join(texts), _DEPTH)
+                places = list(islice(rest, 3 * len(copies)))
+                for at in strike_derived(outline, copies, places, self._found.attributes, are_left):
+                    yield outline, copies[at], *places[3 * at : 3 * at + 3]
 
 
 def _check_keys(outline: walk.Outline, hint: Any, container: Any) -> None:

@@ -65,6 +65,10 @@ cdef inline tuple untracked(tuple finding):
     return finding
 
 
+cdef inline bint is_equal(object first, object second) except -1:
+    return first is second or first == second
+
+
 cdef inline bint is_same_scalar(object first, object second) except -1:
     if type(first) is type(second) and (type(first) is str or type(first) is int):
         return first == second
@@ -180,17 +184,38 @@ cdef class Walk:
             self.forget()
 
     def has_scalars(self, Outline outline not None, tuple path not None, value, list attributes not None):
+        return self.has_slice(outline, path, value, attributes, 0, len(attributes))
+
+    def strike_derived(
+        self, Outline outline not None, list copies not None, list places not None, list attributes not None,
+        bytearray are_left not None
+    ):
+        cdef Py_ssize_t number, at, start, stop
+        cdef list others = []
+        for number in range(len(copies)):
+            start, stop = places[3 * number + 1], places[3 * number + 2]
+            if self.has_slice(outline, <tuple?>places[3 * number], copies[number], attributes, start, stop):
+                for at in range(start, stop):
+                    are_left[at] = 0
+            else:
+                others.append(number)
+        return others
+
+    cdef bint has_slice(
+        self, Outline outline, tuple path, value, list attributes, Py_ssize_t start, Py_ssize_t stop
+    ) except -1:
+        """Does what `has_scalars` does, for a slice of `attributes`."""
         cdef Py_ssize_t at
         cdef tuple own, other
         self.begin(path)
         self.in_deriving = outline.derives  # nobody needs `deriving`
         try:
             self.look(outline, value, False)
-            if self.has_objects or len(self.attributes) != len(attributes):
+            if self.has_objects or len(self.attributes) != stop - start:
                 return False
-            for at in range(len(attributes)):
-                own, other = self.attributes[at], attributes[at]
-                if own[0] != other[0] or own[1] != other[1] or not is_same_scalar(own[2], other[2]):
+            for at in range(start, stop):
+                own, other = self.attributes[at - start], attributes[at]
+                if not (is_equal(own[0], other[0]) and is_equal(own[1], other[1]) and is_same_scalar(own[2], other[2])):
                     return False
             return True
         finally:
@@ -198,6 +223,8 @@ cdef class Walk:
 
     cdef tuple path(self):
         cdef Py_ssize_t at, count = len(self.start)
+        if not self.depth:
+            return self.start
         cdef tuple path = PyTuple_New(count + self.depth)
         for at in range(count + self.depth):
             if at < count:
@@ -344,34 +371,32 @@ cdef class Walk:
                 found |= self.look_at(inner, item, NULL, at - left_out)
         return found
 
-    cdef list keys_in_doubt(self, Outline outline, container):
-        """Returns the keys that may have details, each followed by its position in the text. None stands for all."""
-        cdef list keys, ranges = self.ranges_of(outline, container)
+    cdef bint look_into_ranges(self, Outline inner, dict items, list ranges, bint takes_keys) except -1:
+        """Looks at the keys, or else at the values, of the items that may have details."""
         cdef Py_ssize_t start, stop, left_out, at = 0, place = 0
-        cdef PyObject* key
-        if ranges is None or type(container) is not dict:
-            return None
-        keys = []
+        cdef PyObject* next_key
+        cdef PyObject* next_item
+        cdef bint found = False
         for start, stop, left_out in ranges:
-            while at < stop and PyDict_Next(container, &place, &key, NULL):
-                if at >= start:
-                    keys.append(<object>key)
-                    keys.append(at - left_out)
+            while at < stop and PyDict_Next(items, &place, &next_key, &next_item):
+                if at >= start and takes_keys:
+                    key = <object>next_key
+                    found |= self.look_at(inner, key, NULL, 0)
+                elif at >= start:
+                    key, item = <object>next_key, <object>next_item
+                    found |= self.look_at_pair(inner, key, item, at - left_out)
                 at += 1
-        return keys
+        return found
 
     cdef inline int look_at_pair(self, Outline inner, key, item, Py_ssize_t at) except -1:
         return self.look_at(inner, item, <PyObject*>key if type(key) is str or type(key) is int else NULL, ~at)
 
     cdef int look_into_dict(self, Outline outline, items) except -1:
         cdef Outline inner = <Outline?>outline.item
-        cdef list keys = self.keys_in_doubt(outline, items)
+        cdef list ranges = self.ranges_of(outline, items) if type(items) is dict else None
         cdef Py_ssize_t at = 0
-        if keys is not None:
-            for at in range(0, len(keys), 2):
-                key = keys[at]
-                item = items[key]
-                self.look_at_pair(inner, key, item, keys[at + 1])
+        if ranges is not None:
+            self.look_into_ranges(inner, <dict>items, ranges, False)
         elif type(items) is dict:
             for key, item in (<dict>items).items():
                 self.look_at_pair(inner, key, item, at)
@@ -385,11 +410,14 @@ cdef class Walk:
 
     cdef bint look_at_keys(self, Outline outline, Outline inner, container) except -1:
         cdef Py_ssize_t odd = len(self.odd), attributes = len(self.attributes)
-        cdef list keys = self.keys_in_doubt(outline, container)
+        cdef list ranges = self.ranges_of(outline, container) if type(container) is dict else None
         cdef bint found = False
         self.in_key += 1
-        for key in container if keys is None else keys[::2]:
-            found |= self.look_at(inner, key, NULL, 0)
+        if ranges is not None:
+            found = self.look_into_ranges(inner, <dict>container, ranges, True)
+        else:
+            for key in container:
+                found |= self.look_at(inner, key, NULL, 0)
         self.in_key -= 1
         if not self.in_key and (found or len(self.odd) != odd or len(self.attributes) != attributes):
             del self.odd[odd:]
@@ -431,7 +459,9 @@ cdef class Walk:
             path = last[0] if len(<tuple>last[0]) == len(self.start) + self.depth else self.path()
             records, places = <tuple?>(self.deriving.get(outline) or self.deriving.setdefault(outline, ([], [])))
             (<list?>records).append(record)
-            (<list?>places).extend([path, start, len(self.attributes)])
+            (<list?>places).append(path)
+            (<list>places).append(start)
+            (<list>places).append(len(self.attributes))
         return found
 
     cdef inline int note_attributes(self, Outline outline, record, dict own) except -1:
@@ -449,11 +479,20 @@ cdef class Walk:
                 elif is_public(name, outline.usual):
                     if path is None:
                         path = self.path()
-                    self.attributes.append(untracked((path, name, value, record)))
+                    self.attributes.insert(self.place_of(name, start), untracked((path, name, value, record)))
                     self.has_objects |= type(value) not in SCALARS
-            if len(self.attributes) > start + 1:
-                self.attributes[start:] = sorted(self.attributes[start:])
         return 0
+
+    cdef inline Py_ssize_t place_of(self, name, Py_ssize_t start) except -1:
+        """Returns the index that keeps the attributes from `start` on in the order of their names."""
+        cdef Py_ssize_t middle, stop = len(self.attributes)
+        while start < stop:
+            middle = (start + stop) // 2
+            if name < (<tuple?>self.attributes[middle])[1]:
+                stop = middle
+            else:
+                start = middle + 1
+        return start
 
 
 include "include/survey.pxi"

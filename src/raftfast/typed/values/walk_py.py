@@ -171,6 +171,22 @@ class Walk:
         finally:
             self._forget()
 
+    def strike_derived(
+        self, outline: Outline, copies: list[Any], places: list[Any], attributes: list[Any], are_left: bytearray
+    ) -> list[int]:
+        """Asks `has_scalars` about the copies of records that another walk has found, with its `places` for them.
+
+        Clears the attributes of each such record in `are_left`, and returns the indexes of the other copies.
+        """
+        others = []
+        for number, copy in enumerate(copies):
+            path, start, stop = places[3 * number : 3 * number + 3]
+            if self.has_scalars(outline, path, copy, attributes[start:stop]):
+                are_left[start:stop] = bytes(stop - start)
+            else:
+                others.append(number)
+        return others
+
     def _forget(self) -> None:
         self._copies.clear()
         self._in_key = self._in_deriving = self._opened = 0
@@ -252,7 +268,7 @@ class Walk:
             return self._look_into_record(outline, value)
         found = outline.is_mutable
         if kind == Kind.ITEMS:
-            found |= self._look_at_all((at, outline.item, item) for at, item in self._in_doubt(outline, value))
+            found |= self._look_at_all((at, outline.item, item) for at, item in self._in_doubt(outline, value, value))
         elif kind == Kind.FIXED:
             if len(value) != len(outline.parts):
                 return self._note_odd(outline, value)
@@ -260,9 +276,11 @@ class Walk:
         elif kind == Kind.SET:
             found |= self._look_at_keys(outline, outline.item, value, value)
         elif kind == Kind.DICT:
-            keys = list(self._in_doubt(outline, value))
+            keys = list(self._in_doubt(outline, value, value))
             self._look_at_keys(outline, outline.key, value, [key for _, key in keys])
-            self._look_at_all((k if type(k) in (str, int) else (at,), outline.item, value[k]) for at, k in keys)
+            items = value.values() if type(value) is dict else (value[key] for key in value)  # a hash may have changed
+            steps = {at: key if type(key) in (str, int) else (at,) for at, key in keys}
+            self._look_at_all((steps[at], outline.item, item) for at, item in self._in_doubt(outline, value, items))
         elif kind == Kind.KEYED:
             if not set(outline.names) - outline.accepted <= value.keys() <= set(outline.names):
                 self._note_odd(outline, value)
@@ -270,10 +288,10 @@ class Walk:
             self._look_at_all((name, part, value[name]) for name, part in parts if name in value)
         return found
 
-    def _in_doubt(self, outline: Outline, container: Any) -> Iterator[tuple[int, Any]]:
-        """Yields the items or keys that may have details, each with its position in the text."""
+    def _in_doubt(self, outline: Outline, container: Any, parts: Iterable[Any]) -> Iterator[tuple[int, Any]]:
+        """Takes the items, keys or values of a container. Yields those in doubt, each with its position in the text."""
         _, shape, ranges = self._ranges.get(id(container), (None, None, []))
-        rest = iter(container)
+        rest = iter(parts)
         at = 0
         for start, stop, left_out in ranges if shape is outline.shape else [(0, len(container), 0)]:
             yield from zip(range(start - left_out, stop - left_out), islice(rest, start - at, stop - at), strict=False)

@@ -3,25 +3,27 @@
 #
 # This repeats the end of `RecordShape.make`, and `keep` for the values that get their parts back in place.
 
+from cpython.tuple cimport PyTuple_New, PyTuple_SET_ITEM
+
+
+cdef extern from "Python.h":
+    object call_with_names "PyObject_Vectorcall"(object function, PyObject** arguments, size_t count, object names)
+
 
 cdef int run_code(_Node node, object record, list values, int depth) except -1:
     """`record` is filled with `values`, whose depth is `depth`."""
-    cdef dict named = node.choices.copy()  # it has the names in their order, so it need not grow
     cdef list saved = [], kept = []
     cdef _Field field
     cdef Py_ssize_t at, count
     for at in range(len(node.parts)):
         field = <_Field>node.parts[at]
-        value = named[field.name] = values[at]
+        value = values[at]
         count = len(saved)
         if not (is_single(field.node.kind) or save_field(saved, node, field, value, depth) or type(value) in SCALARS):
             del saved[count:]
             kept.append((at, field.node.shape.keep(value, depth)))
     try:
-        if node.derives_by_init:
-            PyObject_Call(node.cls.__init__, (record,), named)
-        else:
-            node.derive(record, named)
+        call_code(node, record, values)
     except (MemoryError, RecursionError):
         raise
     except Exception as error:
@@ -37,6 +39,24 @@ cdef int run_code(_Node node, object record, list values, int depth) except -1:
     for at, restore in kept:
         values[at] = restore()
     return fill_record(node, record, values)
+
+
+cdef inline int call_code(_Node node, object record, list values) except -1:
+    cdef Py_ssize_t at, count = len(node.names)
+    cdef dict named
+    if node.derives_by_init:
+        arguments = PyTuple_New(1 + count)
+        for at in range(1 + count):
+            value = values[at - 1] if at else record
+            Py_INCREF(value)
+            PyTuple_SET_ITEM(arguments, at, value)
+        call_with_names(node.cls.__init__, PySequence_Fast_ITEMS(arguments), 1, node.names)
+    else:
+        named = node.choices.copy()  # it has the names in their order, so it need not grow
+        for at in range(count):
+            named[node.names[at]] = values[at]
+        node.derive(record, named)
+    return 0
 
 
 cdef inline bint can_fill(_Node node) noexcept:
