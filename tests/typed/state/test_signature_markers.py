@@ -183,6 +183,18 @@ def test_each_call_with_stars_binds_as_in_python(signature: str, result: str) ->
             assert json.loads(kind().apply(1, kind.f.encode(*args, **kwargs))) == wanted
 
 
+@pytest.mark.parametrize(
+    "signature",
+    ["*rest: *tuple[int, str]", "*rest: *tuple[int, ...]", "*rest: Unpack[tuple[int]]", "**rest: Unpack[Options]"],
+)
+def test_an_unpacked_hint_is_refused_with_its_cure(signature: str) -> None:
+    names: dict[str, Any] = {}
+    exec("from typing import TypedDict, Unpack\nclass Options(TypedDict): n: int", names)
+    exec(f"def f(self, {signature}) -> None: ...", names)
+    with pytest.raises(TypeError, match=r"Bad.f: rest: .* is not a supported type: name each argument, or give"):
+        type("Bad", (State,), {"f": command(names["f"])})()
+
+
 class Starred(State):
     refused = ("d",)
     notes: dict[str, str]
