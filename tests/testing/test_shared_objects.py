@@ -106,10 +106,12 @@ def test_snapshot_that_cannot_be_read_fails_the_run_without_any_restore(monkeypa
 @pytest.mark.parametrize("container", [set, frozenset, dict.fromkeys])
 def test_lost_key_is_found_at_the_end_of_a_long_chain(container: Any) -> None:
     last = User("ann")
+    before = hash(last)
     chain: list[Any] = [container([last]), container([float("nan")])]
     for _ in range(20_000):
         chain = [chain]
     check_keys({"chain": chain})
-    last.name = "bob"
+    while hash(last) % 2 == before % 2:  # a lookup that begins at the same slot would find the key by its identity
+        last.name += "e"
     with pytest.raises(LookupError, match="in chain does not find its User"):
         check_keys({"chain": chain})
