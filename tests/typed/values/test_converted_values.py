@@ -130,6 +130,13 @@ def test_snapshot_converts_each_of_many_records_once(twin: ModuleType) -> None:
     assert b"".join(pieces) == form.encode(vouchers)
 
 
+def test_key_whose_hash_has_changed_is_written(twin: ModuleType) -> None:
+    key = make_dataclass("Key", [("n", int)], namespace={"__hash__": lambda self: self.n})(0)
+    counts = {key: 7}
+    key.n = 1
+    assert Form(dict[type(key), int], twin=twin).write(counts) == '[{"n":1},7]'
+
+
 def test_code_of_a_record_changes_no_part_of_it(twin: ModuleType, caplog: pytest.LogCaptureFixture) -> None:
     records.warn_of_error.cache_clear()
     form = Form(list[Spoiled], twin=twin)
