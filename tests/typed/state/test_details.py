@@ -821,8 +821,8 @@ class Ticket:
         self.made_with = type(self.status).__name__
 
 
-@pytest.mark.parametrize("line", ["s.b += s.a", "s.one = s.a[0]"])
-def test_shared_record_keeps_its_attributes_when_its_code_runs_again(line: str) -> None:
+@pytest.mark.parametrize("line", ["pass", "s.b += s.a", "s.one = s.a[0]"])
+def test_record_keeps_its_attributes_when_its_code_runs_again(line: str) -> None:
     kind = state_with(a=list[Ticket], b=list[Ticket], one=Ticket | None)
     state = restored(after(kind, "s.a.append(Ticket('new')); s.a[0].status = Status.NEW", line))
     assert (state.a[0].status is Status.NEW, state.a[0].made_with) == (True, "str")

@@ -61,6 +61,8 @@ class DetailReader:
         """The details of the kind "same"."""
         self._outdated: dict[int, tuple[int, Any]] = {}
         """The records with code of their own in which a part was replaced, each with the depth of that part."""
+        self._kept: list[tuple[Any, str, Any]] = []
+        """The attributes that records get back after their code has run again. A detail wins, and then the earliest."""
         self._attributes: list[tuple[Any, str, Any]] = []
         self._hashed_attributes: list[tuple[Any, str, Any]] = []
         """Those in the present description that a hash may read. They are set before the linker hashes."""
@@ -78,7 +80,7 @@ class DetailReader:
             for _, record in sorted(self._outdated.values(), key=lambda each: each[0]):
                 self._code.run(record)
             self._code.undo()
-            self._set_attributes(self._attributes)
+            self._set_attributes([*reversed(self._kept), *self._attributes])
         except Unreadable:
             raise
         except (LookupError, TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:
@@ -241,6 +243,9 @@ class DetailReader:
         step, *rest = path
         record = self._record_at(value, step)
         if record is not None and record.adapter.derive is not None:
+            if id(value) not in self._outdated:  # the writer has left out the scalars that the text alone gives
+                attributes = attributes_of(record, value).items()
+                self._kept += [(value, name, each) for name, each in attributes if type(each) in SCALARS]
             self._outdated[id(value)] = len(path), value
         if rest:
             part = self._part(value, step)
@@ -289,7 +294,7 @@ class DetailReader:
         self._shared_ids.update(map(id, self._shared))
         self._shared.clear()
         if id(record) in self._shared_ids:  # its first place has given it its attributes
-            self._attributes[:0] = [(record, *each) for each in attributes_of(shape, record).items()]
+            self._kept += [(record, *each) for each in attributes_of(shape, record).items()]
 
     # ------------------------------------------------------------------ descriptions
 
