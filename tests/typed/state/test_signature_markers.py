@@ -195,6 +195,17 @@ def test_an_unpacked_hint_is_refused_with_its_cure(signature: str) -> None:
         type("Bad", (State,), {"f": command(names["f"])})()
 
 
+def test_simulator_draws_no_keyword_that_names_another_argument() -> None:
+    class Short(State):
+        @command
+        def f(self, a: int, *, b: int, **more: int) -> None: ...
+
+    draw, rng = commands_of(Short), Random(1)
+    keywords = {key for _ in range(200) for key in json.loads(draw(rng).partition(b" ")[2])[2]}
+    assert keywords
+    assert keywords.isdisjoint({"a", "b"})
+
+
 class Starred(State):
     refused = ("d",)
     notes: dict[str, str]
