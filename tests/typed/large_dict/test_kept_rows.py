@@ -418,7 +418,6 @@ def test_row_from_an_earlier_level_is_split_on_all_members() -> None:
         "s.open[0].lines = []",
     )
     assert kept_count(shop) == 3
-    shop._inner.schema.level = 5
     shop._inner.level = lambda: 5
     run(shop, "d[a].lines.append(1)")
     assert (kept_count(shop), shop.orders[2,].lines) == (0, [])
