@@ -557,6 +557,8 @@ async def test_dropped_node_stops_gracefully_while_other_members_are_called(shop
     kinds = [shops["first"]]
     async with Cluster(3, state=lambda: kinds[-1]()) as cluster:
         dropped, other = await cluster.followers()
+        # Publishing its program is a call too, and one that ends after the last snapshot makes the stop a kill.
+        await until(lambda: dropped._machine._versions._is_done())
         await dropped.state.pay(50)
         await asyncio.gather(dropped.state.pay(50), run_of(dropped).store_last_state(PATIENCE))
         await other.state.pay(100)
