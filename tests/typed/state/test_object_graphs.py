@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 
 from object_graphs import ALL, LARGE, PLAIN, USUAL, change, drawn_state, parts_of, picture
 from raftfast import SnapshotError
+from raftfast.typed.details.classes import Classes
 from raftfast.typed.details.outlines import outline_of
 from raftfast.typed.state import capture
 from raftfast.typed.values.encoding import form_of
@@ -137,7 +139,11 @@ def places_in(stored: Any) -> Iterator[tuple[Any, Any]]:
     "count", [pytest.param(20, marks=pytest.mark.medium), pytest.param(600, marks=pytest.mark.slow)]
 )
 @pytest.mark.parametrize("kind", [PLAIN, LARGE], ids=["dict", "LargeDict"])
-def test_damaged_details_are_read_or_raise_snapshot_error(kind: Any, count: int) -> None:
+def test_damaged_details_are_read_or_raise_snapshot_error(
+    monkeypatch: pytest.MonkeyPatch, kind: Any, count: int
+) -> None:
+    # Each restore searches all classes of the process, and the other tests have defined very many.
+    monkeypatch.setattr(Classes, "_namesakes", staticmethod(cache(Classes._namesakes)))
     odd = [
         None,
         -1,
