@@ -5,7 +5,6 @@ from __future__ import annotations
 BARS = {
     ("typed", "set"): ("raftfast", "3 processes, synced to disk", "#1f77b4"),
     ("redis", "set"): ("redis-py", "1 Valkey server, synced to disk", "#999"),
-    ("pysyncobj", "set"): ("PySyncObj", "3 processes, in memory", "#999"),
 }
 """The name, the remark and the colour of each bar, by system and call."""
 

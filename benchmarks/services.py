@@ -279,12 +279,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=0.3, help="the time of one cell in one round")
-    parser.add_argument("--picture", type=Path, help="also draws the writes of all three systems into this SVG file")
+    parser.add_argument("--picture", type=Path, help="also draws the writes of raftfast and redis-py into this SVG file")
     options = parser.parse_args()
     peers = [system for system, packages in PEERS.items() if all(map(importlib.util.find_spec, packages))]
     if options.rounds < 1:
         parser.error("--rounds must be positive")
-    if options.picture and peers != list(PEERS):
+    if options.picture and "redis" not in peers:
         parser.error("--picture needs the packages of the extras `test` and `bench`")
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))  # redis-py has a connection for each caller
