@@ -279,7 +279,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=0.3, help="the time of one cell in one round")
-    parser.add_argument("--picture", type=Path, help="also draws the writes of raftfast and redis-py into this SVG file")
+    parser.add_argument("--picture", type=Path, help="also draws the writes beside redis-py into this SVG file")
     options = parser.parse_args()
     peers = [system for system, packages in PEERS.items() if all(map(importlib.util.find_spec, packages))]
     if options.rounds < 1:
