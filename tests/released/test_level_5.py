@@ -9,10 +9,10 @@ import pytest
 from level_5_shop import Access, Cents, Digest, Order, RushOrder, Shop, Sku, Status, Tags, Weight, node_in
 from pydantic import SecretStr
 from record_level_5 import NOON_IN_CAIRO
+from stored_data import directory_from
 
 import raftfast
 from raftfast.core.metadata.session_table import IN_ORDER, SKIPPING
-from raftfast.node.restore import restore
 from raftfast.valkey.store import KeyValueStore
 from raftfast.valkey.store.listings import END, keys_between
 
@@ -58,11 +58,7 @@ async def assert_has_containers(node: raftfast.Node, key: str) -> None:
 
 @pytest.mark.parametrize("source", ["shop", "shop.backup"])
 async def test_shop_opens_with_all_its_data(source: str, tmp_path: Path) -> None:
-    folder = tmp_path / "shop"
-    if source == "shop":
-        shutil.copytree(DATA / source, folder)
-    else:
-        restore(str(DATA / source), str(folder))
+    folder = directory_from(DATA / source, tmp_path / "shop")
     for _ in range(2):  # the second start reads what this version has written
         async with node_in(folder) as node:
             await node.barrier()

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 from level_6_depot import FORKS, LINKS, Depot, Express, node_in
+from stored_data import directory_from
 
 from client_cluster import until
 from raftfast import StorageError
-from raftfast.node.restore import restore
 from raftfast.typed import command_code
 from raftfast.typed.program_tables import CODE
 
@@ -46,11 +46,7 @@ def assert_has_details(depot: Depot, key: str) -> None:
 
 @pytest.mark.parametrize("source", ["depot", "depot.backup"])
 async def test_depot_opens_with_all_its_data(source: str, tmp_path: Path) -> None:
-    folder = tmp_path / "depot"
-    if source == "depot":
-        shutil.copytree(DATA / source, folder)
-    else:
-        restore(str(DATA / source), str(folder))
+    folder = directory_from(DATA / source, tmp_path / "depot")
     for _ in range(2):  # the second start reads what this version has written
         async with node_in(folder) as node:
             await node.barrier()
