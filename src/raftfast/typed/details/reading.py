@@ -56,13 +56,16 @@ class DetailReader:
         """The new first place of each shared value whose first place was in a field that this program has deleted."""
         self._shared: list[Any] = []
         self._shared_ids: set[int] = set()
-        """Takes over the values in `_shared` when it is needed, which is only for records with code."""
+        """The ids of the values that were in `_shared`. Only records with code need them, so they are added late."""
         self._sharing: list[Any] = []
         """The details of the kind "same"."""
         self._outdated: dict[int, tuple[int, Any]] = {}
         """The records with code of their own in which a part was replaced, each with the depth of that part."""
         self._kept: list[tuple[Any, str, Any]] = []
-        """The attributes that records get back after their code has run again. A detail wins, and then the earliest."""
+        """The attributes that records get back after their code has run again.
+
+        If one is listed twice, the first entry counts. `_attributes` overrides both.
+        """
         self._attributes: list[tuple[Any, str, Any]] = []
         self._hashed_attributes: list[tuple[Any, str, Any]] = []
         """Those in the present description that a hash may read. They are set before the linker hashes."""
