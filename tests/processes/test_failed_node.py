@@ -227,8 +227,8 @@ serve(body)
     assert outcome(script, tmp_path) == (3, ["cleaned up"])
 
 
-@pytest.mark.parametrize("ending", ["fail(node)", "tasks.create_task(raises())"])
-def test_hypercorn_replaces_its_worker(tmp_path: Path, ending: str) -> None:
+def hypercorn(folder: Path, first_start: str) -> Server:
+    """Serves an application whose lifespan runs the statement `first_start` once."""
     pytest.importorskip("hypercorn")
     application = f"""
 from starlette.applications import Starlette
@@ -238,14 +238,24 @@ async def body(app):
     node = raftfast.Node("data")
     async with node.lifespan(), asyncio.TaskGroup() as tasks:
         if await node.counter("starts").add() == 1:
-            {ending}
+            {first_start}
         else:
             print("replaced", flush=True)
         yield
 
 app = Starlette(lifespan=body)
 """
-    (tmp_path / "app.py").write_text(BEGINNING + application)
-    with Server(tmp_path, f"hypercorn app:app --bind {HOST}:{{port}}") as server:
+    (folder / "app.py").write_text(BEGINNING + application)
+    return Server(folder, f"hypercorn app:app --bind {HOST}:{{port}}")
+
+
+def test_hypercorn_replaces_a_worker_whose_node_has_failed(tmp_path: Path) -> None:
+    with hypercorn(tmp_path, "fail(node)") as server:
         server.wait_for("replaced")
         assert server.stop() == 0
+
+
+@pytest.mark.parametrize("error", ["await raises()", "tasks.create_task(raises())"], ids=["starting", "serving"])
+def test_hypercorn_exits_with_1_after_another_error_in_the_lifespan(tmp_path: Path, error: str) -> None:
+    with hypercorn(tmp_path, error) as server:
+        assert server.process.wait(PATIENCE) == 1
