@@ -68,11 +68,7 @@ SECTIONS = {
     "on-disk-state-with-sqlite": Section(PAGE, ["python benchmarks/sqlite_state.py"]),
     "indexes": Section(PAGE, [f"{INDEXES} memory,operations", f"{INDEXES} types --records 200000", f"{INDEXES} limit"]),
     "compaction-under-load": Section(
-        PAGE,
-        [
-            f"{COMPACTION} raw,dict,counters,queues,slots,order,plain,list,pydantic",
-            f"{COMPACTION} plain,checked,times,deque,address,url",
-        ],
+        PAGE, [f"{COMPACTION} raw,dict,counters,queues,slots,order,plain,list,pydantic,checked,times,deque,address,url"]
     ),
     "a-largedict-at-its-limit": Section(PAGE, [f"{COMPACTION} large-pydantic --then read,delete,join"]),
     "schema-migration-under-load": Section(PAGE, [f"{FIXED_RATE} update"]),
