@@ -27,7 +27,7 @@ Later = Callable[[float, Callable[[], None]], object]
 """Makes a call after so many seconds."""
 
 BUDGET = 10
-"""Comparisons for awaited reads take at most one part in so many of the time."""
+"""Comparisons for awaited reads take at most 1 / BUDGET of the time, as do periodic digests of an unagreed program."""
 
 _START_TIMEOUTS = 10
 """Node timeouts for which a start waits for a verdict, as long as nothing has differed."""
