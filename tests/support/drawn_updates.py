@@ -53,7 +53,8 @@ class Type:
         for clear in typing._cleanups:  # or `Union` returns an earlier hint with the same types in another order
             clear()
         if self.kind == "record":
-            factories = {at: partial(self._default, at) for at in self.defaults}
+            # No `partial`: one that gives a date is refused, because it could be `partial(date.today)`.
+            factories = {at: lambda at=at: self._default(at) for at in self.defaults}
             fields = [Field(f"f{at}", hint, factories.get(at), is_static=False) for at, hint in enumerate(inner)]
             self.made = LIBRARIES[self.library](self.name, fields, None)
             FIELDS[self.made] = [each.name for each in fields]
