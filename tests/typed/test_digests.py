@@ -25,6 +25,7 @@ from raftfast.typed.values import compared_texts
 from raftfast.typed.values.builtin_types import KEPT_ZONES
 from raftfast.version import DIGEST_FORM
 from updated_members import Member, Members, sweep
+from written_releases import Releases
 
 
 def digest(member: Member, *, is_loose: bool = False, is_brief: bool = False) -> tuple[str, bytes]:
@@ -185,6 +186,68 @@ def test_sums_are_those_of_the_agreed_program_during_an_update() -> None:
     for member in members:
         sweep(member.router)
     assert len({digest(each) for each in members}) == 1
+
+
+PETS = """
+class Home({base}):
+    city: str
+
+class Cat({base}):
+    age: int
+    {field}
+
+class Dog({base}):
+    age: int
+
+class Fish({base}):
+    fins: int
+
+HOME = {{"city": "Porto"}}
+
+class Pets(raftfast.State):
+    pets: {container}[int, {hint}]
+
+    @raftfast.command
+    def adopt(self, key: int) -> None:
+        first, second = Cat(age=1), Cat(age=2)
+        {assignment}
+        self.pets.update({{key: first, key + 1: second, key + 2: first}})
+"""
+NEW_HOME = {"field": "home: Home | None = None", "assignment": "first.home = second.home = Home(**HOME)"}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("container", ["dict", "raftfast.LargeDict"])
+@pytest.mark.parametrize("base", ["pydantic.BaseModel", "msgspec.Struct"])
+@pytest.mark.parametrize(
+    ("hint", "change"),
+    [
+        ("Cat | Dog", {"field": "lives: int = 9", "assignment": "first.lives = 8"}),
+        ("Cat | Dog", NEW_HOME),
+        ("Cat", NEW_HOME),
+        ("Cat | Dog", {"hint": "Cat | Dog | Fish"}),
+        ("Cat", {"hint": "Cat | Fish"}),
+    ],
+    ids=["field-in-union", "record-in-union", "record", "third-type", "second-type"],
+)
+def test_new_records_and_fields_in_unions_leave_members_comparable(
+    container: str, base: str, hint: str, change: dict[str, str], tmp_path, monkeypatch
+) -> None:
+    releases = Releases(tmp_path, monkeypatch)
+    words = {"container": container, "base": base, "hint": hint, "field": "", "assignment": ""}
+    old, new = (
+        releases.load("import msgspec, pydantic, raftfast\n" + PETS.format_map(words | each)).Pets
+        for each in ({}, change)
+    )
+    members = Members(old)
+    members.call(members[0], "adopt", 0)
+    members[1].restart(new)
+    members[2].compact()
+    members[2].restart(new)
+    members.call(members[2], "adopt", 10)
+    assert len(members[0].state.pets) == 6
+    for is_loose in (False, True):
+        assert len({digest(each, is_loose=is_loose) for each in members}) == 1
 
 
 # ---------------------------------------------------------------------- the loose digest
