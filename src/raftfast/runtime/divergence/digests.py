@@ -120,6 +120,7 @@ class Digests:
         self._waits: deque[float] = deque(maxlen=2)
         self._work = deque([0.0], maxlen=2)
         """Both parts of that cost, for the last digests that nobody has wished for."""
+        self._is_running = False
         self._commands = (0, 0)
         self._first_states: dict[str, str] = {}
         """By its form, the first `Digest.state` since `commands` has changed."""
@@ -150,6 +151,7 @@ class Digests:
             compared_state = partial(self._code.compared_state, mode is Mode.LOOSE, is_wished)
             is_tentative = mode is Mode.EXACT or (mode is Mode.FIRM and not basis.first)
         program = AGREED if self._code.is_agreed() else "other"
+        member.snapshot_calls.is_digest_awaited |= is_wished and self._is_running
         if compared_state is None or not self._is_free():
             return False
         formless = Digest(NO_FORM, NO_FORM, program, self._code_digest, basis)
@@ -187,6 +189,7 @@ class Digests:
 
         def done(result: tuple[str | Exception, float, float]) -> None:
             state, waited, worked = result
+            self._is_running = member.snapshot_calls.is_digest_awaited = False
             self.seconds = waited + worked
             if not is_wished:
                 self._waits.append(waited)
@@ -199,6 +202,7 @@ class Digests:
                 is_unchanged = first_states.setdefault(form, state) == state  # or no loop of a command is the cause
                 then(formless._replace(form=form, state=state, is_tentative=is_tentative and is_unchanged))
 
+        self._is_running, member.snapshot_calls.is_digest_awaited = True, is_wished
         self._driver.jobs.run_state(work, done, pieces)
         return True
 
