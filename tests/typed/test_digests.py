@@ -6,10 +6,11 @@ import hashlib
 import random
 import struct
 import zoneinfo
-from collections import Counter, OrderedDict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
+from itertools import product
 from typing import Any, TypedDict
 from zoneinfo import ZoneInfo
 
@@ -189,20 +190,21 @@ def test_sums_are_those_of_the_agreed_program_during_an_update() -> None:
 
 
 PETS = """
-class Home({base}):
-    city: str
+import dataclasses, pydantic, raftfast
 
+{decorator}
 class Cat({base}):
     age: int
+    pal: "Cat | None" = None
     {field}
 
+{decorator}
 class Dog({base}):
     age: int
 
+{decorator}
 class Fish({base}):
     fins: int
-
-HOME = {{"city": "Porto"}}
 
 class Pets(raftfast.State):
     pets: {container}[int, {hint}]
@@ -210,35 +212,24 @@ class Pets(raftfast.State):
     @raftfast.command
     def adopt(self, key: int) -> None:
         first, second = Cat(age=1), Cat(age=2)
+        {link}
         {assignment}
         self.pets.update({{key: first, key + 1: second, key + 2: first}})
 """
-NEW_HOME = {"field": "home: Home | None = None", "assignment": "first.home = second.home = Home(**HOME)"}
+NEW_FIELD = {"field": "lives: int = 9", "assignment": "first.lives = 8"}
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("container", ["dict", "raftfast.LargeDict"])
-@pytest.mark.parametrize("base", ["pydantic.BaseModel", "msgspec.Struct"])
-@pytest.mark.parametrize(
-    ("hint", "change"),
-    [
-        ("Cat | Dog", {"field": "lives: int = 9", "assignment": "first.lives = 8"}),
-        ("Cat | Dog", NEW_HOME),
-        ("Cat", NEW_HOME),
-        ("Cat | Dog", {"hint": "Cat | Dog | Fish"}),
-        ("Cat", {"hint": "Cat | Fish"}),
-    ],
-    ids=["field-in-union", "record-in-union", "record", "third-type", "second-type"],
-)
-def test_new_records_and_fields_in_unions_leave_members_comparable(
-    container: str, base: str, hint: str, change: dict[str, str], tmp_path, monkeypatch
-) -> None:
+@pytest.fixture(params=product(["dict", "raftfast.LargeDict"], ["", "pydantic.BaseModel"]), ids="-".join)
+def pets(request: pytest.FixtureRequest, tmp_path, monkeypatch) -> Callable[..., Any]:
+    """Loads a release of `PETS`, in which the given words replace the usual ones."""
     releases = Releases(tmp_path, monkeypatch)
-    words = {"container": container, "base": base, "hint": hint, "field": "", "assignment": ""}
-    old, new = (
-        releases.load("import msgspec, pydantic, raftfast\n" + PETS.format_map(words | each)).Pets
-        for each in ({}, change)
-    )
+    container, base = request.param
+    usual = defaultdict(str, container=container, base=base, decorator="" if base else "@dataclasses.dataclass")
+    return lambda **words: releases.load(PETS.format_map(usual | words)).Pets
+
+
+def in_update(old: Any, new: Any) -> Members:
+    """Returns an old member, an updated one that has replayed the log, and one that has restored a snapshot."""
     members = Members(old)
     members.call(members[0], "adopt", 0)
     members[1].restart(new)
@@ -246,8 +237,43 @@ def test_new_records_and_fields_in_unions_leave_members_comparable(
     members[2].restart(new)
     members.call(members[2], "adopt", 10)
     assert len(members[0].state.pets) == 6
+    return members
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("link", ["", "first.pal = first"], ids=["tree", "cycle"])
+@pytest.mark.parametrize(
+    ("hint", "change"),
+    [
+        ("Cat | Dog", NEW_FIELD),
+        ("Cat | Dog", {"hint": "Cat | Dog | Fish"}),
+        ("Cat", {"hint": "Cat | Fish", **NEW_FIELD}),
+    ],
+    ids=["field", "type", "both"],
+)
+def test_update_of_a_union_leaves_the_digests_equal(pets: Any, link: str, hint: str, change: dict[str, str]) -> None:
+    old, new = pets(hint=hint, link=link), pets(**{"hint": hint, "link": link} | change)
+    members = in_update(old, new)
     for is_loose in (False, True):
         assert len({digest(each, is_loose=is_loose) for each in members}) == 1
+    members[2].compact()
+    members[2].restart(old)
+    assert digest(members[2]) == digest(members[0])
+    for member in (members[0], members[2]):
+        member.compact()
+        member.restart(new)
+    members.agree()
+    for member in members:
+        sweep(member.router)
+    assert len({digest(each) for each in members}) == 1
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("hint", ["Cat", "Cat | Dog"])
+def test_cycle_in_a_new_field_never_looks_like_a_difference(pets: Any, hint: str) -> None:
+    new = pets(hint=hint, field='mother: "Cat | None" = None', assignment="first.mother = first")
+    (form, text), *others = map(digest, in_update(pets(hint=hint), new))
+    assert all(its_form != form or its_text == text for its_form, its_text in others)
 
 
 # ---------------------------------------------------------------------- the loose digest

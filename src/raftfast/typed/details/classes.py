@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
 from typing import Any
@@ -63,21 +63,32 @@ class Classes:
     """The records in the hints of a state, their subclasses, and the other supported classes."""
 
     def __init__(
-        self, forms: Iterable[Form], late: LateClasses | None = None, level: int = since.LATEST_VALUES
+        self,
+        forms: list[Form],
+        late: LateClasses | None = None,
+        level: int = since.LATEST_VALUES,
+        *,
+        prefers_known: bool = True,
     ) -> None:
-        """If several forms have a class, the first one counts. `level` is that of the snapshot to write."""
+        """`level` is that of the snapshot to write.
+
+        Of several records of one class, the first one counts. With `prefers_known`, those that the agreed program has
+        come first, because only they tell which fields are new.
+        """
         self._late = late or LateClasses(object)
         self._level = level
         self._records: dict[type, RecordShape | None] = {}
         self._singles: set[type] = {*SHAPES}
         self._named: dict[tuple[type, str, tuple[str, ...]], type | None] = {}
         self._omitted: set[tuple[type, str]] = set()
+        records = [record for form in forms if prefers_known for record in form.builder.known_records()]
         for form in forms:
             self._singles.update(hook.kind for hook in form.builder.hooks.values())
-            for record in form.builder.records:
-                if record.kind is not dict and self._records.setdefault(record.kind, record) is record:
-                    omitted = (name for name, each in record.fields.items() if each.rule is FieldRule.OMIT)
-                    self._omitted.update((record.kind, name) for name in omitted)
+            records += form.builder.records
+        for record in records:
+            if record.kind is not dict and self._records.setdefault(record.kind, record) is record:
+                omitted = (name for name, each in record.fields.items() if each.rule is FieldRule.OMIT)
+                self._omitted.update((record.kind, name) for name in omitted)
         self._hinted = tuple(self._records)
 
     def record_of(self, kind: type) -> RecordShape | None:

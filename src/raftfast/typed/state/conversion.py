@@ -33,13 +33,13 @@ class Conversion:
         changed: dict[str, tuple[Form, Form]],
         level: int,
         forms: dict[str, Form],
-        context: tuple[Callable[[Iterable[Form]], Classes], dict[int, Any]],
+        context: tuple[Callable[..., Classes], dict[int, Any]],
         *,
         splits: bool = False,
     ) -> None:
         """`changed` has the old and the new form of each field to convert, and `forms` the new form of all.
 
-        `context` has a function that returns the classes for some forms, and the constants of the program.
+        `context` has `Plan.classes_for`, and the constants of the program.
         If it `splits`, the fields lose their details first, as in a snapshot below `since.KEPT_OBJECTS`.
         """
         self._values = values
@@ -73,7 +73,8 @@ class Conversion:
     def _convert_with_details(self) -> None:
         """Converts the fields that have details or share an object. They replace the present ones together."""
         old = self._forms | {name: form for name, (form, _) in self._changed.items()}
-        capture = FieldCapture(old, self._values, self._classes_for(old.values()), self._level)
+        classes = self._classes_for(old.values(), prefers_known=self._level >= since.RESET_DETAILS)
+        capture = FieldCapture(old, self._values, classes, self._level)
         try:
             texts = {name: None if (parts := capture.parts(name)) is None else list(parts) for name in sorted(old)}
             details = capture.details(self._constants, only_wrong=self._splits)
