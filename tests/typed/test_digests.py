@@ -269,6 +269,18 @@ def test_update_of_a_union_leaves_the_digests_equal(pets: Any, link: str, hint: 
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize(("level", "lives"), [(5, 8), (6, 9)])
+def test_agreement_resets_a_new_field_in_a_cycle_from_level_6(pets: Any, level: int, lives: int, monkeypatch) -> None:
+    """A log of 0.18 must replay to the state that it gave."""
+    monkeypatch.setattr("updated_members.LEVEL", level)
+    words = {"hint": "Cat | Dog", "link": "first.pal = first"}
+    members = in_update(pets(**words), pets(**words, **NEW_FIELD))
+    members[0].restart(type(members[1].state))
+    members.agree()
+    assert members[0].state.pets[10].lives == lives
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize("hint", ["Cat", "Cat | Dog"])
 def test_cycle_in_a_new_field_never_looks_like_a_difference(pets: Any, hint: str) -> None:
     new = pets(hint=hint, field='mother: "Cat | None" = None', assignment="first.mother = first")
