@@ -210,7 +210,7 @@ class SimulatedServer:
             while self.offset < offset:
                 self.received.add(primary.backlog[self.offset])
                 self._append(primary.backlog[self.offset])
-        self.last_io = now
+                self.last_io = now
         if chance.random() < 0.7:
             primary._on_ack(self)
 

@@ -45,6 +45,24 @@ def test_new_primary_that_crashes_after_its_first_confirmed_write_is_replaced(se
     simulate(story, servers=servers)
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_switch_goes_on_although_the_paused_primary_no_longer_pings(seed: int) -> None:
+    async def story(world: World) -> None:
+        await world.settle()
+        old, new = world.primary, world.replicas[0]
+        process = world.processes[old.number]
+        world.on_step = lambda: setattr(process, "hangs", old.paused_until > 0)
+        world.switch(new)
+        assert await world.until(lambda: process.hangs and not new.describe().is_linked, 3)
+        await asyncio.sleep(0.2)
+        world.on_step = lambda: None
+        process.hangs = False
+        assert await is_replaced(world, old)
+        assert world.primary is new
+
+    simulate(story, seed)
+
+
 def test_replicas_that_always_lag_count_and_take_over() -> None:
     async def story(world: World) -> None:
         for server in world.servers.values():

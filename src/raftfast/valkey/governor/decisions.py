@@ -151,7 +151,8 @@ def _switch(group: Group, reports: Mapping[str, Report]) -> Decision:
     new = servers.get(group.heir)
     if old is not None and new is not None and group.counts(group.primary, old):
         has_stopped = reports[group.primary].epoch >= group.epoch
-        if has_stopped and new.is_linked and new.history == old.history and new.offset >= old.offset:
+        # The paused primary sends no pings, so an heir that has all writes soon looks as if its link were down.
+        if has_stopped and new.follows == group.primary and new.history == old.history and new.offset >= old.offset:
             voters = {address: server for address, server in servers.items() if server.history == old.history}
             return _appoint(group, group.heir, voters)
     return Decision("depose", ("",), _GONE_SECONDS if has_ended(group, reports) else _SWITCH_SECONDS)
