@@ -531,7 +531,6 @@ async def test_call_that_ends_during_the_last_snapshot_is_stored_too(shops, tmp_
             patch.setattr("raftfast.runtime.driver.steady_path", lambda member: None)
             patch.setattr(FlowControl, "may_send", lambda *args, **named: False)
             patch.setattr("raftfast.runtime.procedures.send_calls", lambda *args: (_ for _ in ()))
-            patch.setattr("raftfast.runtime.divergence.graceful_stop.serves_calls", lambda member: False)
             member._known().schedule()
             paying = asyncio.ensure_future(member.state.pay(100))
             await asyncio.sleep(0)
@@ -540,6 +539,46 @@ async def test_call_that_ends_during_the_last_snapshot_is_stored_too(shops, tmp_
                 patch.undo()
                 await paying
         assert has_stopped(tmp_path / f"server-{made.members.index(member)}")
+
+
+@pytest.mark.usefixtures("never_quiet")
+async def test_stop_waits_for_its_open_call_through_a_change_of_leader(shops, monkeypatch) -> None:
+    async with Cluster(3, state=shops["first"], config=Config(node_timeout=20)) as cluster:
+        leader, (stopping, heir) = await cluster.leader(), await cluster.followers()
+        await stopping.state.pay(100)
+        proposals = []
+        with monkeypatch.context() as patch:
+            patch.setattr("raftfast.runtime.driver.steady_path", lambda member: None)
+            patch.setattr("raftfast.core.membership.leader.LeaderWork.on_propose", lambda *it: proposals.append(it))
+            leader._known().schedule()
+            paying = asyncio.ensure_future(stopping.state.pay(100))
+            await until(lambda: proposals)
+            closing = asyncio.ensure_future(stopping.close())
+            await until(lambda: stopping._member().raft.is_stopping)
+            await leader.transfer_leadership(heir.node_id)
+            assert not (await asyncio.wait([closing], timeout=0.5))[0]
+        await heir.transfer_leadership(leader.node_id)  # a new leader gets the call again
+        await asyncio.gather(paying, closing)
+        assert stopping.state.balance == 200
+
+
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("all_stop", [True, False])
+async def test_voters_that_stop_together_store_the_last_calls_of_each_other(shops, all_stop: bool) -> None:
+    """Otherwise they would wait for the leader after an edit. A member that stops alone takes only one snapshot."""
+    async with Cluster(3, state=shops["first"], config=Config(node_timeout=20)) as cluster:
+        leader, followers = await cluster.leader(), await cluster.followers()
+        drivers = [node._known().driver for node in followers]
+        await leader.state.pay(100)
+        await until(lambda: all(node.state.balance == 100 for node in followers))
+        async with slow_stop(followers):
+            await leader.state.pay(100)
+            paid_at = leader.status().last_applied
+            await until(lambda: all(each.member.raft.last_applied >= paid_at for each in drivers))
+            closing = asyncio.ensure_future(leader.close() if all_stop else asyncio.sleep(0))
+            await until(lambda: all(len(each.member.raft.stopping_peers) == 1 + all_stop for each in drivers))
+        await closing
+        assert [each.storage.stored_index >= paid_at for each in drivers] == [all_stop] * 2
 
 
 @pytest.mark.usefixtures("never_quiet")

@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 from raftfast.runtime.driver import Driver
 from raftfast.runtime.procedures import Procedure
-from raftfast.runtime.ready import serves_calls
 
 
 class GracefulStop:
     """Knows up to which index a member has let calls be answered."""
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Driver, last_call: Callable[[], int]) -> None:
+        """`last_call` is `Code.last_call`."""
         self._driver = driver
+        self._last_call = last_call
         self.killed_at = 0
         """The last index of the log at this start, unless the run before has stopped gracefully."""
         self._index = math.inf
         """The index that the last snapshot must have."""
         self._answers = 0
         """`_own_answers` when that snapshot was ordered."""
+        self._call = 0
+        """`last_call` at that time."""
+        self._ordered_at = -math.inf
 
     def prepare(self) -> Procedure[None]:
         """Holds the member's clients and learners, and waits for its open calls. Order the last snapshot next."""
@@ -28,6 +33,19 @@ class GracefulStop:
         yield from self._finish_answers()
         self._index = max(sent, raft.last_applied, min(self.killed_at, raft.log.last_index))
         self._answers = self._own_answers()
+        self._call = self._last_call()
+        self._ordered_at = self._driver.world.clock()
+
+    def should_store_again(self) -> bool:
+        """Returns whether all voters stop together, the snapshot may lack their last calls, and another one is quick.
+
+        With those calls in its own state, this member need not wait for the voter that has answered them.
+        """
+        member = self._driver.member
+        others = member.raft.voters - {member.node_id}
+        staying = (others & member.links.outbound.keys()) - member.raft.stopping_peers
+        is_quick = self._driver.world.clock() < self._ordered_at + member.config.node_timeout / 2
+        return bool(others) and not staying and is_quick and self._last_call() != self._call
 
     def has_later_answer(self) -> bool:
         """Returns whether a call of this member has ended since `prepare`."""
@@ -55,7 +73,7 @@ class GracefulStop:
         sent = raft.commit_index
         calls = list(member.proposals.pending)
         held = member.proposals.pending.held_answers
-        while raft.last_applied < sent or held or (serves_calls(member) and any(call.is_open for call in calls)):
+        while raft.last_applied < sent or held or (raft.reaches_majority and any(call.is_open for call in calls)):
             if member.pause.readers:  # the last snapshot has to wait for the earlier one anyway
                 now = driver.world.clock()
             is_behind = raft.last_applied < raft.commit_index
