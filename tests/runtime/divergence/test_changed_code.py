@@ -542,7 +542,8 @@ async def test_call_that_ends_during_the_last_snapshot_is_stored_too(shops, tmp_
 
 
 @pytest.mark.usefixtures("never_quiet")
-async def test_stop_waits_for_its_open_call_through_a_change_of_leader(shops, monkeypatch) -> None:
+@pytest.mark.parametrize("trouble", ["a change of leader", "no link to a majority"])
+async def test_stop_waits_for_its_open_call(shops, monkeypatch, trouble: str) -> None:
     async with Cluster(3, state=shops["first"], config=Config(node_timeout=20)) as cluster:
         leader, (stopping, heir) = await cluster.leader(), await cluster.followers()
         await stopping.state.pay(100)
@@ -553,11 +554,15 @@ async def test_stop_waits_for_its_open_call_through_a_change_of_leader(shops, mo
             leader._known().schedule()
             paying = asyncio.ensure_future(stopping.state.pay(100))
             await until(lambda: proposals)
+            if trouble == "no link to a majority":
+                patch.setattr(type(stopping._member().raft), "reaches_majority", False)
             closing = asyncio.ensure_future(stopping.close())
             await until(lambda: stopping._member().raft.is_stopping)
-            await leader.transfer_leadership(heir.node_id)
+            if trouble == "a change of leader":
+                await leader.transfer_leadership(heir.node_id)
+                leader, heir = heir, leader
             assert not (await asyncio.wait([closing], timeout=0.5))[0]
-        await heir.transfer_leadership(leader.node_id)  # a new leader gets the call again
+        await leader.transfer_leadership(heir.node_id)  # a new leader gets the call again
         await asyncio.gather(paying, closing)
         assert stopping.state.balance == 200
 
@@ -569,6 +574,7 @@ async def test_voters_that_stop_together_store_the_last_calls_of_each_other(shop
     async with Cluster(3, state=shops["first"], config=Config(node_timeout=20)) as cluster:
         leader, followers = await cluster.leader(), await cluster.followers()
         drivers = [node._known().driver for node in followers]
+        await until(lambda: all(len(node._member().links.outbound) == 2 for node in cluster.nodes))
         await leader.state.pay(100)
         await until(lambda: all(node.state.balance == 100 for node in followers))
         async with slow_stop(followers):

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from raftfast.runtime.driver import Driver
 from raftfast.runtime.procedures import Procedure
+from raftfast.runtime.ready import serves_calls
 
 
 class GracefulStop:
@@ -73,7 +74,12 @@ class GracefulStop:
         sent = raft.commit_index
         calls = list(member.proposals.pending)
         held = member.proposals.pending.held_answers
-        while raft.last_applied < sent or held or (raft.reaches_majority and any(call.is_open for call in calls)):
+
+        def expects_answer() -> bool:
+            # While the leader changes, no member serves calls, but the next leader will get the open ones.
+            return (serves_calls(member) or raft.reaches_majority) and any(call.is_open for call in calls)
+
+        while raft.last_applied < sent or held or expects_answer():
             if member.pause.readers:  # the last snapshot has to wait for the earlier one anyway
                 now = driver.world.clock()
             is_behind = raft.last_applied < raft.commit_index
