@@ -38,9 +38,10 @@ class GracefulStop:
         self._ordered_at = self._driver.world.clock()
 
     def should_store_again(self) -> bool:
-        """Returns whether all voters stop together, the snapshot may lack their last calls, and another one is quick.
+        """Returns whether to take a second snapshot, which has the last calls of the other voters.
 
-        With those calls in its own state, this member need not wait for the voter that has answered them.
+        Without those calls, a start with an edited command waits for the voter that may have answered them. A second
+        snapshot helps only if no other voter keeps running, and is taken only if the first was quick.
         """
         member = self._driver.member
         others = member.raft.voters - {member.node_id}
