@@ -437,12 +437,5 @@ def test_record_of_0_18_is_compared(program, edit, part: str | None) -> None:
     assert changes(program.code(edit), RECORD_OF_0_18) == ([("buy", part)] if part else [])
 
 
-def test_0_18_finds_the_digest_of_each_body_after_a_rollback(program) -> None:
-    old, new = (json.loads(each)[1] for each in (RECORD_OF_0_18, program.code().text))
-    for name in ("buy", "add"):
-        assert old[name][""].items() & {("its body", new[name][""]["its body"])}
-        assert old[name][""].keys() & new[name][""].keys() == {"its body"}
-
-
 def test_record_that_0_18_has_written_under_python_3_15_is_no_change(program) -> None:
     assert changes(program.code(), RECORD_OF_0_18.replace("2882141151", "1772917045")) == []

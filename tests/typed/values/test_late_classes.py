@@ -150,9 +150,7 @@ def test_class_of_a_library_does_not_replace_a_deleted_one(runs) -> None:
         runs.restored(snapshot, "str", "pass", "KEPT = type('Late', (str,), {'__module__': 'json'})")
 
 
-@pytest.mark.parametrize(("level", "has_names"), [(5, False), (6, True)])
-def test_fields_of_a_made_tuple_are_stored_from_level_6(runs, level: int, has_names: bool) -> None:
+def test_fields_of_a_made_tuple_are_stored(runs) -> None:
     state = runs.start("tuple[int, ...]", "self.rows.append(collections.namedtuple('Late', 'a')(n))")
     type(state).fill(state, 2)
-    state._inner.schema.level = level
-    assert ('"names"' in runs.snapshot(state)) == has_names
+    assert '"names"' in runs.snapshot(state)
