@@ -4,8 +4,6 @@ Services embed a `Node`, usually with a `State`. `Config` holds the settings. `R
 compiled if `COMPILED` is true.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Checks that the packages of the command line are installed. The commands are in `cli`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

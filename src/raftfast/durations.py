@@ -1,7 +1,5 @@
 """Durations in public calls: a number of seconds or a `timedelta`. Behind the call, each is a plain float."""
 
-from __future__ import annotations
-
 import math
 from datetime import timedelta
 from numbers import Real

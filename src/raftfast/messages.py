@@ -5,8 +5,6 @@ of PROTOCOL 2 in snake case. Text fields hold the bytes of the wire as UTF-8 wit
 bytes survive a round trip.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, fields
 from typing import dataclass_transform

@@ -4,8 +4,6 @@ Each function ignores surrounding blanks and quotes, and a comment at the end of
 not understand the text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

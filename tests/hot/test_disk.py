@@ -18,7 +18,7 @@ import pytest
 
 from platforms import linux_only
 from raftfast.errors import InvariantViolation
-from twins import IMPLEMENTATIONS, load_twin
+from twins import IMPLEMENTATIONS, load_twin, signature_of
 
 BIG = bytes(range(256)) * (1 << 17)
 """32 MiB, so that the write still runs when `write` returns."""
@@ -64,7 +64,7 @@ def test_twins_have_the_same_methods_signatures_and_docstrings(name):
     assert inspect.getdoc(c) == inspect.getdoc(py)
     for name in filter(lambda name: callable(getattr(py, name)), names):
         assert inspect.getdoc(getattr(c, name)) == inspect.getdoc(getattr(py, name))
-        assert inspect.signature(getattr(c, name)) == inspect.signature(getattr(py, name))
+        assert signature_of(getattr(c, name)) == signature_of(getattr(py, name))
 
 
 # Writing.

@@ -9,7 +9,7 @@ import pytest
 
 from raftfast.errors import Compacted, InvariantViolation, Unavailable
 from raftfast.hot import log_py
-from twins import IMPLEMENTATIONS, load_twin
+from twins import IMPLEMENTATIONS, load_twin, signature_of
 
 if "c" not in IMPLEMENTATIONS:
     pytest.skip("RAFTFAST_PURE_TESTS: one twin only", allow_module_level=True)
@@ -55,7 +55,7 @@ def test_the_class_has_the_same_surface():
 
 def test_the_signatures_are_the_same():
     for name in verbs():
-        assert inspect.signature(getattr(log_c.RaftLog, name)) == inspect.signature(getattr(log_py.RaftLog, name)), name
+        assert signature_of(getattr(log_c.RaftLog, name)) == signature_of(getattr(log_py.RaftLog, name)), name
     compiled, pure = (inspect.signature(twin.RaftLog).parameters for twin in (log_c, log_py))
     assert [(each.name, each.default, each.kind) for each in compiled.values()] == [
         (each.name, each.default, each.kind) for each in pure.values()

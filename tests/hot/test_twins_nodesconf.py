@@ -18,7 +18,7 @@ from nodesconf_cases import BAD_RECORDS, LIMIT_LINES, REAL_FILES, WRONG_TYPES, r
 
 from raftfast.errors import ParseError
 from raftfast.records import Address, NodeRecord, NodesConf
-from twins import IMPLEMENTATIONS, load_twin
+from twins import IMPLEMENTATIONS, load_twin, signature_of
 
 pytestmark = pytest.mark.skipif(IMPLEMENTATIONS != ("c", "py"), reason="RAFTFAST_PURE_TESTS: there is one twin")
 
@@ -64,7 +64,7 @@ def test_twins_export_the_same_names():
 @pytest.mark.parametrize("name", FUNCTIONS)
 def test_twins_have_the_same_signatures_and_docstrings(name):
     one, other = getattr(c, name), getattr(py, name)
-    assert str(inspect.signature(one)) == str(inspect.signature(other))
+    assert str(signature_of(one)) == str(signature_of(other))
     assert inspect.getdoc(one) == inspect.getdoc(other)
     assert one.__name__ == other.__name__ == name
 

@@ -1,7 +1,5 @@
 """`raftfast bench`: measures the writes per second of a `raftfast serve --kv` cluster, and their latency."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """`raftfast compact [HOST:PORT]`: compacts the log of one running member, or of all members in turn."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -11,8 +11,6 @@ A line on standard input ends the counting. The service then answers each line w
 with its input, so that no process outlives the demo.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import sys

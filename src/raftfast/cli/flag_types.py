@@ -1,7 +1,5 @@
 """Types of flags that accept values as people type them: times and sizes with units, and lists."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Tells an operator what to do if a command finds a running node in its folder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs `raftfast serve` and `raftfast govern` until they are told to stop, and opens their HTTP port."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

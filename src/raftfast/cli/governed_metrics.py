@@ -1,7 +1,5 @@
 """The metrics of `raftfast govern` about the servers of its group."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from prometheus_client import Metric

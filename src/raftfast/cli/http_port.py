@@ -3,8 +3,6 @@
 Requests never change the node.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Only this module configures logging; all others just get a logger by name.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from datetime import UTC, datetime

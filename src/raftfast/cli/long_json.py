@@ -1,7 +1,5 @@
 """JSON values whose items exist only group by group, so that a large one takes no more memory than its text."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 Signals go to this one process, by its id. Its output is kept in `<name>.log` beside its folder.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

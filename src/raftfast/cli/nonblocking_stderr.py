@@ -3,8 +3,6 @@
 If standard error is a pipe that no program reads, the pipe fills up, and then every direct write would block forever.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

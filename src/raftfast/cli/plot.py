@@ -1,7 +1,5 @@
 """The plot of `raftfast bench`: an SVG with throughput and latency over time."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 Without the long flag the command only prints what it would do. `raftfast.node.restore` makes the plan.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

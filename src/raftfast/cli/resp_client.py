@@ -3,8 +3,6 @@
 It has no connection pool, no retries and no cluster logic, because each caller talks to one known node.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Sequence
 from ssl import SSLContext

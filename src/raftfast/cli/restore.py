@@ -3,8 +3,6 @@
 `raftfast.node.restore` does the work.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

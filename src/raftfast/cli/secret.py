@@ -1,7 +1,5 @@
 """`raftfast secret FILE`: creates a cluster secret. Every process that has the secret can act as a member."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Makes untrusted text safe to print, on one line and without control characters, and figures easy to read."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """Finds the commands that will take effect among the entries that are committed, but not applied yet."""
 
-from __future__ import annotations
-
 from raftfast.version import since
 
 from .consensus import Raft

@@ -3,8 +3,6 @@
 The choice hits the source with the most connections, so that one source can't keep the others out.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Iterable
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Counts times in buckets, for the metrics."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 BOUNDS = (

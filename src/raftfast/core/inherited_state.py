@@ -1,7 +1,5 @@
 """The state that a member has inherited from the client that its process was before (PROTOCOL 17.4)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from raftfast.errors import ClusterRestored

@@ -1,7 +1,5 @@
 """The clients that don't know the next level. They would end if the cluster agreed on it (PROTOCOL 13)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The initial state of a node: its identity, and the content of its file, which was already read (PROTOCOL 8)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import cast

@@ -4,8 +4,6 @@ A phase follows from the log and the applied state, so it is computed and never 
 node that acted on its last phase could give up a founding that has just been committed.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 from .consensus import Raft, Standing

@@ -3,8 +3,6 @@
 This code runs for each byte or command. Each module is written twice, and `COMPILED` chooses the twin.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from raftfast.extensions import COMPILED, importing_compiled

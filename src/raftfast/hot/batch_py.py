@@ -4,8 +4,6 @@ Commands that arrive in one turn of the event loop travel as one log entry (PROT
 when an entry is sent, or what a command means.
 """
 
-from __future__ import annotations
-
 import copy
 import struct
 from asyncio import Future

@@ -4,8 +4,6 @@ The log knows only the name of an entry's type. It uses no clock, no file and no
 surface, docstrings and errors, which tests/hot/test_twins_log.py checks.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections.abc import Sequence

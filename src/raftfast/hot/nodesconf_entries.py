@@ -1,7 +1,5 @@
 """The entries of a parsed `nodes.conf`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import overload
 

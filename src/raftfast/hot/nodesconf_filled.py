@@ -4,8 +4,6 @@ A sync is faster if the write only replaces bytes that the file has already. So 
 no longer shows where the log ends. Both twins share this module and pass in their own CRC-64.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable

@@ -5,8 +5,6 @@ this module. `nodesconf_file` handles the file as a whole. An error has the line
 number.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterable

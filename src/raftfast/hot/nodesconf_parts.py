@@ -1,7 +1,5 @@
 """A `nodes.conf` that is read in parts, so that its text is never in memory together with all its entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 

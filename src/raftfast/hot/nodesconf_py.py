@@ -4,8 +4,6 @@ Both twins have the same names, signatures and behaviour. They take and return v
 interpret the data of entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftfast.errors import ParseError

@@ -7,8 +7,6 @@ message, or what follows from it. It uses no sockets and no clock. Its only stat
 Change `wire_c` together with this module: both have the same surface, and refuse the same bytes with the same errors.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, NoReturn, final

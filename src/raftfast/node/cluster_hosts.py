@@ -1,7 +1,5 @@
 """Follows the hosts of a node's cluster: looks up their names before a dial needs them, and notices IPv6."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

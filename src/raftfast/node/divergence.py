@@ -1,7 +1,5 @@
 """Connects the parts of `runtime.divergence` to a node's event loop and folder."""
 
-from __future__ import annotations
-
 from raftfast.runtime.background import repeat_until
 from raftfast.runtime.divergence.changed_code import CodeRecord, CodeWatch
 from raftfast.runtime.divergence.comparison import Comparison, ComparisonTimes

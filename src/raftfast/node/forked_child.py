@@ -1,7 +1,5 @@
 """How a forked child gets from its parent's copy of the state to one of its own, as a client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftfast.runtime import libraries

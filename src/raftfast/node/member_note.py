@@ -1,7 +1,5 @@
 """The note that a member leaves in its folder, so that other processes of the machine find it without `peers`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -5,8 +5,6 @@ cluster can't mistake it for theirs (PROTOCOL 8, 9). Its commands get numbers th
 because job ids, fencing tokens and revisions have left the old cluster (PROTOCOL 18).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

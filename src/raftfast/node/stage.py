@@ -1,7 +1,5 @@
 """The stages of a run, from its creation to its end."""
 
-from __future__ import annotations
-
 from enum import IntEnum, auto
 
 

@@ -1,7 +1,5 @@
 """Logs the progress of a start while a thread loads the data directory. `NodeLog` takes over once the member exists."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Computes `Node.state_digest` on the event loop. The machine's `compared_part` says what it covers."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import math

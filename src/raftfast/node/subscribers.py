@@ -1,7 +1,5 @@
 """The listeners to a node's events. Each has its own queue, so a slow listener does not delay the others."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Self
 from weakref import WeakSet

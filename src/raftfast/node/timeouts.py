@@ -1,7 +1,5 @@
 """One timer for the timeouts of many calls. Most calls end early, and their own timers would be most of their cost."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 A loop uses `repeat`. A command that must arrive uses `until_done`, or `Errands` if its caller can't wait any longer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Hashable

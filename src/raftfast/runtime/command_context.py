@@ -1,7 +1,5 @@
 """The context variables that commands see, whichever caller made the node apply them."""
 
-from __future__ import annotations
-
 import contextvars
 import decimal
 

@@ -4,8 +4,6 @@ The reserve belongs to the process, as the limit does. Nodes call `hold` and `re
 functions may be called from any thread.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -1,7 +1,5 @@
 """Runs the jobs of a driver in its workers, and pauses the applying of entries while a job needs the state as it is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

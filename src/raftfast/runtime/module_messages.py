@@ -1,7 +1,5 @@
 """Sends MODULE messages to other members, and hands those that arrive to the part that has their module id."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftfast.messages import Module

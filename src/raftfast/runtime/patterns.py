@@ -3,8 +3,6 @@
 Supports `*`, `?`, `[a-z]`, `[^a]` and a backslash before a literal character.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

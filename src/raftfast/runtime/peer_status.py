@@ -1,7 +1,5 @@
 """Asks other members for their status, as a tool does (PROTOCOL 15)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

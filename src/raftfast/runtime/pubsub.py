@@ -5,8 +5,6 @@ message is published. Publishers never wait for receivers: messages that a membe
 are dropped and counted. `server` translates between this module and RESP.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Queues the jobs that change `nodes.conf`, and runs them in the order of the turns that made them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

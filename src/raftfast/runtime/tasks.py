@@ -1,7 +1,5 @@
 """Starts the tasks of raftfast on a loop that belongs to the program, and keeps those running that must not end."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

@@ -6,8 +6,6 @@ that never returns would block one of them, and delay the end of the process.
 A worker starts its thread at once, because later the process may have reached its limit of threads, or be ending.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import queue

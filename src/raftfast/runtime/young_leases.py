@@ -1,7 +1,5 @@
 """One timer for all leases that have just begun. Most end early, and their own timers would be most of their cost."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextvars import Context

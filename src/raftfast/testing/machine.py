@@ -1,7 +1,5 @@
 """`Registers`, the small state machine that the simulator runs by default."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftfast.errors import SnapshotError

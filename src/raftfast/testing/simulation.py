@@ -5,8 +5,6 @@ nodes have the same state. Tests can also drive it step by step: crash, pause or
 run until a condition holds.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from random import Random

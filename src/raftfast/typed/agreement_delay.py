@@ -4,8 +4,6 @@ Any member may record the agreement. So each member lists its delay in a table, 
 counts the time by its own clock, and the leader has no special part.
 """
 
-from __future__ import annotations
-
 import math
 
 from raftfast.runtime.facts import NodeFacts

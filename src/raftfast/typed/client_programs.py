@@ -4,8 +4,6 @@ Each member lists the programs of its clients in a table. A program stays listed
 left, also across a restart of the member. So a client that changes to another member is never missing from the table.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from raftfast.runtime.facts import NodeFacts

@@ -1,7 +1,5 @@
 """Names programs for people, and logs which of them the members run."""
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import NamedTuple

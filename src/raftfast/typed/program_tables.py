@@ -1,7 +1,5 @@
 """The tables in which a cluster keeps the programs of its members, and the one that it has agreed on."""
 
-from __future__ import annotations
-
 from .containers.tables.tables import Item, Tables
 from .state.program import Program, lacked_names
 

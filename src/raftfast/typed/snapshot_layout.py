@@ -1,7 +1,5 @@
 """The two parts of a typed snapshot: the size of the tables and LF, the tables, and then the user's own state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 

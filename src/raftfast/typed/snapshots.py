@@ -1,7 +1,5 @@
 """Writes and reads the snapshot of a typed state, which has the tables and the user's own state."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, islice

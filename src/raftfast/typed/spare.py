@@ -1,7 +1,5 @@
 """A second copy of a node's typed state, from which the node can get its fields back."""
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Logs a command of the user's state that does not end. It blocks the event loop, so a thread must do that."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextvars import Context

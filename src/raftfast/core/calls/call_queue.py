@@ -3,8 +3,6 @@
 An entry is made only when it can be sent. So it has the size that fits then, and no command that was given up.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator

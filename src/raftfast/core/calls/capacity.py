@@ -4,8 +4,6 @@ The sums are in the `Intake`, because its `submit` checks and raises them for ea
 change them elsewhere.
 """
 
-from __future__ import annotations
-
 from raftfast.hot import batch as hot_batch
 
 

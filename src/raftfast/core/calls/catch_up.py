@@ -3,8 +3,6 @@
 At full load all processes apply all the time, so a backlog shrinks only if the proposers leave some time unused.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 

@@ -3,8 +3,6 @@
 Every node applies every command, so each one can measure the cluster's work by itself.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import repeat
 

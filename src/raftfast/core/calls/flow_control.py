@@ -1,7 +1,5 @@
 """Tells `Pace`, `CatchUp` and the waiting calls how this process and its cluster are doing (PROTOCOL 6.8)."""
 
-from __future__ import annotations
-
 import math
 
 from raftfast.core.context import Context

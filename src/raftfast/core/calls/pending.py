@@ -1,7 +1,5 @@
 """The proposals of this node whose outcome is open, and the sessions that number them (PROTOCOL 6.3)."""
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence

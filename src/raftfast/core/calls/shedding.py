@@ -5,8 +5,6 @@ nobody gets an answer. Only a shorter queue ends that (PROTOCOL 6.8). Patient ca
 callers may have no timeout, and rely on waiting.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

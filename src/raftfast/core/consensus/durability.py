@@ -7,8 +7,6 @@ A truncation can overtake a write that is still in flight. When that write compl
 entries as durable.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from raftfast.errors import InvariantViolation

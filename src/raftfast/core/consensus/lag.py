@@ -1,7 +1,5 @@
 """Tells whether a node keeps up with the commit index of its leader (PROTOCOL 5.7)."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from raftfast.config import Config

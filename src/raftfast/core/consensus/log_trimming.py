@@ -3,8 +3,6 @@
 Storage is not affected: the file keeps all entries above its own stored state.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ One round runs at a time. Reads that arrive meanwhile share the next one, so tha
 it arrived.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -1,7 +1,5 @@
 """The output of `Raft`: everything the core wants done, taken once per turn. This file holds only values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 This is the only place where the core reads an entry's data, to learn which lines change the voters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 
 VOTER_CHANGES = (b"ADD_VOTER ", b"DEL_VOTER ", b"NODE_JOIN ")

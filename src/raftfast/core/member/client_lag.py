@@ -1,7 +1,5 @@
 """Tells whether a client keeps up with the leader, which it hears of only through its member (PROTOCOL 17.1)."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from raftfast.config import Config

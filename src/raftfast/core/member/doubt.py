@@ -4,8 +4,6 @@ A member in doubt stores entries and votes, so it costs no quorum. But it applie
 with a snapshot from the leader, or in one of the cases in which the member may go on with its own state.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from enum import Enum, IntEnum, auto

@@ -3,8 +3,6 @@
 `steady.py` decides when a path can be used, and says what its methods return.
 """
 
-from __future__ import annotations
-
 from raftfast.core.orders import StoreJob
 from raftfast.core.replication.links import LinkInfo
 from raftfast.core.replication.message_table import NO_READ

@@ -1,7 +1,5 @@
 """Keeps a client from mixing its copy of the state with another history (PROTOCOL 18)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from contextlib import suppress

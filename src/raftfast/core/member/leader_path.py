@@ -4,8 +4,6 @@
 the event is unusual, it returns None and leaves the event to a whole turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftfast.core.consensus.leading import Leadership, Progress

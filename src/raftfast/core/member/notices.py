@@ -3,8 +3,6 @@
 A notice is a MODULE message, or a message about reads with the number `NO_READ`. Valkey's nodes get none.
 """
 
-from __future__ import annotations
-
 import math
 
 from raftfast import messages as m

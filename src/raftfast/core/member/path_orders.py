@@ -1,7 +1,5 @@
 """What the steady paths return to the driver, and the one event that all members handle alike on them."""
 
-from __future__ import annotations
-
 from raftfast.core.orders import StoreJob
 from raftfast.messages import Message, Publish
 

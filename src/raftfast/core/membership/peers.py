@@ -4,8 +4,6 @@ They are the applied members and the NODE_JOINs that are not applied yet. All of
 links and the addresses that nodes announced. Nothing is stored.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from raftfast.core.context import Context

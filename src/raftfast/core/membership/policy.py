@@ -5,8 +5,6 @@ replacement are not remembered. The next step follows from who votes, who is sil
 leader continues where the previous one stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Set
 from typing import NamedTuple
 

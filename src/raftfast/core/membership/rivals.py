@@ -3,8 +3,6 @@
 That happens if a backup is restored on one member, or if the old majority returns after `recover`.
 """
 
-from __future__ import annotations
-
 from raftfast.core.context import Context
 from raftfast.core.replication.links import LinkInfo
 from raftfast.core.severity import ERROR

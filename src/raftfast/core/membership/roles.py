@@ -4,8 +4,6 @@ It tells the data plane what the applied entries say, and the other nodes how fa
 changes is decided elsewhere: see `metadata.state`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The hash slot of a key (NODESCONF 3.2, KEYSLOT). Slot owners are in `state`."""
 
-from __future__ import annotations
-
 import binascii
 
 from raftfast.records import SLOTS

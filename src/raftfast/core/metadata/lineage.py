@@ -4,8 +4,6 @@ Folders that are put back from copies use the same cluster id, terms and indexes
 stamp that the abandoned history lacks. So two logs are equal up to an index if the same stamp is in force there.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

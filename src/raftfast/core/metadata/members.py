@@ -1,7 +1,5 @@
 """One member of the cluster: its fields, and the conversion to and from its node line. Entries change it in `state`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache

@@ -5,8 +5,6 @@ in the order of the log, so it is equal on every member (PROTOCOL 6.3). This fil
 nor what a command does.
 """
 
-from __future__ import annotations
-
 import enum
 import zlib
 from collections import OrderedDict

@@ -4,8 +4,6 @@ This file only converts values (PROTOCOL 7). A snapshot is accepted or refused a
 objects. `storage` has the `app` line, which separates the node lines from the rest.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain

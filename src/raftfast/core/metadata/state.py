@@ -5,8 +5,6 @@ who leads, which nodes are linked, which node this is, or what time it is. `APP`
 the state machine and `sessions`. The state is empty at index 0. The founder becomes a member by its own NODE_JOIN.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Queries on the cluster's metadata, and the read-only view that services get. Entries are applied in `state`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from types import MappingProxyType

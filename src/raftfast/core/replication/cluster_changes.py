@@ -4,8 +4,6 @@ Unlike a command, a cluster entry has no identity: only its bytes tell it from a
 sent again only if no earlier copy can take effect beside the new one.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """One row for each type of message: the link it comes on, and what it asks or answers (PROTOCOL 9)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The leader's rounds are in `consensus.reads`. A process never uses a number twic
 reads that another leader was asked for (PROTOCOL 5.6).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple

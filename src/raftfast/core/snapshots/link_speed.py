@@ -1,7 +1,5 @@
 """How fast a link carries a snapshot. Senders size their windows by it (PROTOCOL 7, 17.2)."""
 
-from __future__ import annotations
-
 from collections import deque
 
 

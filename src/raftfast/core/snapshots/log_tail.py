@@ -1,7 +1,5 @@
 """How much log a leader keeps in memory, so that the entries after a snapshot outlast its transfer (PROTOCOL 7)."""
 
-from __future__ import annotations
-
 import math
 
 from raftfast.core.consensus.leading import Leadership

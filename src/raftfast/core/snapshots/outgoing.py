@@ -4,8 +4,6 @@ A snapshot is written completely before it is sent. The node writes or opens the
 those that it releases.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Counts how much of a snapshot a state machine has read, for the log and for `raftfast status`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 

@@ -1,7 +1,5 @@
 """Ends a process with exit code 1 if it would otherwise run on without its node, so that a supervisor restarts it."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging

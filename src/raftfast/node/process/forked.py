@@ -7,8 +7,6 @@ uWSGI forks without running Python's hooks. Such a child is noticed at its first
 locks of its interpreter may belong to threads that it does not have.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

@@ -5,8 +5,6 @@ cancels a node that is still starting. Servers go on serving if the lifespan end
 asked to stop, and the process ends as failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -4,8 +4,6 @@ On HUP, gunicorn starts the new worker while the old one finishes its requests. 
 whole server. gunicorn lets the old worker live for as long as it works, whatever its `graceful_timeout` is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ Python already turns SIGINT into an exception, which closes everything on the wa
 SIGTERM, on an event loop and in threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -3,8 +3,6 @@
 These functions only look at the values, not at a node's state.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import os

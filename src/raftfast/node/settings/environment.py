@@ -3,8 +3,6 @@
 The names and types come from `NodeOptions` and `Config`. Each variable is used, refused, or named in a warning.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Keeps secrets out of error reports, which may show the local variables of each frame in a traceback."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from traceback import clear_frames

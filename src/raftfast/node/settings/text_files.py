@@ -1,7 +1,5 @@
 """Reads the files that people edit by hand: secrets, passwords, users and settings."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads files again when they change while the process runs, such as secrets and certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

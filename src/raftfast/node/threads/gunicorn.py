@@ -6,8 +6,6 @@ takes away the exit codes of the programs that a job starts. A job that crashes 
 gunicorn has hooks only for its settings file, so this module looks for its `Arbiter` on the stack.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import os

@@ -1,7 +1,5 @@
 """The blocking nodes of this process, as the rules for the exit and for gunicorn see them."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -14,8 +14,6 @@ A *dropped* node, of which the program has only kept a queue or another containe
 One `shutdown_timeout` covers all steps, but each gets at least a node timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import concurrent.futures.thread  # noqa: F401  # see the end of this module

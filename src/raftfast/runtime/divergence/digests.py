@@ -1,7 +1,5 @@
 """Takes the digest of a state, as one process tells it to the others."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import deque

@@ -4,8 +4,6 @@ It holds their answers for `witnesses`, and their awaited reads for a comparison
 and whose code is in force, has none of these hooks.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Lets the last snapshot of a member have each call that was answered, so that no start must replay one."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The interfaces through which this package reaches a state machine's commands, and its own files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 

@@ -4,8 +4,6 @@ A loop over a set gives sound processes equal dicts in different orders. An edit
 as in a cache. So the order counts until processes with the same code are seen to differ in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from .digests import Digest, Mode

@@ -1,7 +1,5 @@
 """The leader's rules for the verdict of a comparison, also if some states are unconfirmed (PROTOCOL 14.1, 14.4)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 

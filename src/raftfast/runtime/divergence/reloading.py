@@ -3,8 +3,6 @@
 The log is replayed on a spare machine, because watchers and locks must not see the state go back.
 """
 
-from __future__ import annotations
-
 from contextvars import Context
 
 from raftfast.core.member import Member, Origin

@@ -3,8 +3,6 @@
 The only voter of a cluster can get none, so it reloads its own folder.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import closing

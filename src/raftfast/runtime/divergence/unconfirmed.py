@@ -3,8 +3,6 @@
 Their range is a note in the session table. So a snapshot has it, and it outlasts a restart and reaches an installer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftfast.core.member import Member

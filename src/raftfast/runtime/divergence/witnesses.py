@@ -3,8 +3,6 @@
 That member is the *witness*. It finds the outcome in its session table, so it reads no state.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple

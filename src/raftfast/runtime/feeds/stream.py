@@ -5,8 +5,6 @@ and relies on its leader to keep the log meanwhile. A client gets the later entr
 keeps nothing for it but one window of unsent bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Protocol

@@ -3,8 +3,6 @@
 This package does not depend on consensus, on the cluster's state or on the disk.
 """
 
-from __future__ import annotations
-
 from .accepting import Acceptor
 from .dialer import Dialer
 from .link import Link

@@ -3,8 +3,6 @@
 asyncio's own server would log a hundred tracebacks a second in this case.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """An authenticated TLS connection between nodes (PROTOCOL 1.1), which a `Link` uses as its transport."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

@@ -1,7 +1,5 @@
 """The TLS state of an authenticated connection: encrypts and decrypts its bytes, and does no I/O."""
 
-from __future__ import annotations
-
 import ssl
 
 CLOSED = "closed by the peer"

@@ -4,8 +4,6 @@ When the peer has proved itself, the connection becomes a `Channel`. `strangers`
 for how long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Counters of a node's links, and the log of their errors."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, field, fields
 

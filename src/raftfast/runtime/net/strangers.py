@@ -3,8 +3,6 @@
 Authenticated links are never counted here (PROTOCOL 1.1).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Creates each TLS context of raftfast, and loads its certificates. A context trusts only the CA that it is given."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

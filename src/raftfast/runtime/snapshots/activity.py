@@ -1,7 +1,5 @@
 """Logs and counts the compactions of a node, and the snapshots that it has sent or installed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import StrEnum
 from typing import NamedTuple

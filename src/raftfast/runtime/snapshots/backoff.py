@@ -3,8 +3,6 @@
 Such a failure ends no member, because the log still has everything. The next attempt only has to wait.
 """
 
-from __future__ import annotations
-
 import math
 import traceback
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Estimates how long a start would take to apply the entries after the stored state."""
 
-from __future__ import annotations
-
 _MAX_WAIT_FOR_CORE = 0.25
 """If a step waits for more seconds than this, the rest counts as the time of its commands."""
 

@@ -1,7 +1,5 @@
 """Estimates how large a member's state is, without writing it, and how much log is worth keeping beside it."""
 
-from __future__ import annotations
-
 import sys
 
 from raftfast.core.member import FeedClient, Member

@@ -5,8 +5,6 @@ snapshots, `backup_file` and `repair` serve the command line, `old_files` frees 
 calls.
 """
 
-from __future__ import annotations
-
 from .backup_file import BackupFile, BackupHead, BackupWriter, is_backup
 from .conffile import app_of, inspect, refusal_of
 from .disk import Disk

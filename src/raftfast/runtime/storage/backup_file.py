@@ -4,8 +4,6 @@ All calls block. Memory use is bounded, except for the node lines. The callers i
 backup.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

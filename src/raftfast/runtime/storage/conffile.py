@@ -3,8 +3,6 @@
 `log_store.py` decides what is written when, and `hot.nodesconf` parses and formats the text.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The record of a member's commands, and the backups that its repairs save. All calls block."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

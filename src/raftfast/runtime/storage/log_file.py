@@ -3,8 +3,6 @@
 `log_store.py` decides what is written when, and what follows from an error. The methods here raise OSError.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 

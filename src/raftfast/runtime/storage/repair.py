@@ -4,8 +4,6 @@ For folders that no node is using. Damage anywhere else is never repaired, and t
 calls block.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from typing import NamedTuple

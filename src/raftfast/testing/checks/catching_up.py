@@ -1,7 +1,5 @@
 """Checks that a member catches up in the time that its missing bytes need, also over a link that stays slow."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftfast.core.member import Member

@@ -3,8 +3,6 @@
 Until all nodes have stored the founding, every folder may be lost. After that, a majority of the folders must survive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ They send requests to any member, as people and tools do, and know only what mem
 `may_lose` uses global knowledge, because losing the data of a majority would lose entries.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from raftfast.core.member import Member, Phase

@@ -3,8 +3,6 @@
 Each fault is a method. `Simulation` has the faults that tests call by name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

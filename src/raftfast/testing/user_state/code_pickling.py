@@ -3,8 +3,6 @@
 Lambdas, and functions and classes that were defined in a function, are pickled as code.
 """
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import io

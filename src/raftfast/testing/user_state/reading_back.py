@@ -3,8 +3,6 @@
 Comparing snapshots is not enough for these: a set that can't find its members is written like a sound one.
 """
 
-from __future__ import annotations
-
 import copy
 import gc
 from collections import deque

@@ -1,7 +1,5 @@
 """Finds a command that raises a declared error after it has changed the state. Its caller takes that for a refusal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftfast.typed.state.state import State

@@ -4,8 +4,6 @@ A signal also reaches a regular expression or a huge power, which let no other t
 a busy machine or a breakpoint fails no run.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 As in a real node, `Offload` decides which messages the thread takes from the link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -6,8 +6,6 @@ The network does not look into messages. On request it loses, duplicates or reor
 that, but members must survive it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from math import inf

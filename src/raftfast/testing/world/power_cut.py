@@ -1,7 +1,5 @@
 """A filled `nodes.conf` in memory, and what a power cut leaves of a write or a truncation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftfast.hot import nodesconf

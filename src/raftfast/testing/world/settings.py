@@ -3,8 +3,6 @@
 This module only holds the values and draws them. `faults.random_faults` implements the faults.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from random import Random
 

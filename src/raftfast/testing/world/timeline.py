@@ -3,8 +3,6 @@
 This module knows nothing about nodes, links or disks, and never reads a real clock.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import deque
 from collections.abc import Callable

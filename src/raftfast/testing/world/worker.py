@@ -3,8 +3,6 @@
 The worker decides how long a job takes. The driver defines what a job does, and the disk what remains after a crash.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

@@ -3,8 +3,6 @@
 Such a function always has a task of its own, because it may cancel that task or set context variables.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

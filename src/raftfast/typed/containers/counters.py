@@ -1,7 +1,5 @@
 """The shared counter."""
 
-from __future__ import annotations
-
 from .base import NO_ITEM, Container
 from .tables.tables import Tables
 

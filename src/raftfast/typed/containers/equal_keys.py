@@ -4,8 +4,6 @@ A key is made from the value's text, by the shape of its type. Most texts are th
 differs from its text, because the set stores that text too.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -7,8 +7,6 @@ which runs in a copy of the request's context. Nothing then tells which code rel
 write of its node that is in no other block.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Awaitable, Sequence
 from contextvars import Context, ContextVar, Token, copy_context

@@ -6,8 +6,6 @@ Tabs do that, which JSON allows between its tokens and never inside a string. So
 - A tab behind the first item marks a list. Only a list that could pass for a value of a union gets it.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

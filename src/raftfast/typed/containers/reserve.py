@@ -4,8 +4,6 @@ The rule: a command may use the reserve unless it adds data of the user. So dele
 workers and of the holders of locks, because they lead to deletions. Each command of `JobTables` needs a row here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

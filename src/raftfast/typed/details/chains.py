@@ -4,8 +4,6 @@ A part that lies too deep is only referred to, and follows in the *rest* of its 
 turns out to be no data is dropped together with all that only it leads to.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Tells the attributes that a record's own code gives it, as in `__post_init__`, from those that a command has set."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

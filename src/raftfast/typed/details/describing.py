@@ -3,8 +3,6 @@
 A string, number, bool or None describes itself. docs/internals/nodesconf.md lists the other descriptions.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable
 from enum import Enum, Flag

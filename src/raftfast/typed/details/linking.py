@@ -1,7 +1,5 @@
 """Fills values that refer to each other, in an order in which each key has its final hash when it is stored."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from graphlib import TopologicalSorter

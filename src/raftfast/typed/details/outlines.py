@@ -1,7 +1,5 @@
 """Prepares a shape for a `Walk`. An *outline* says which values the text of a shape gives back as they are."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from datetime import datetime, time

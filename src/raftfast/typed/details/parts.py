@@ -1,7 +1,5 @@
 """Replaces parts of a value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import starmap
 from operator import setitem

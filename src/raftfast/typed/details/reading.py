@@ -3,8 +3,6 @@
 It imports nothing. Only records in the hints, their subclasses, and the functions of `store_as` run their own code.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Iterator
 from enum import Enum, Flag

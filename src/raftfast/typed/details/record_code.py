@@ -1,7 +1,5 @@
 """Runs code such as `__post_init__` for records whose parts are complete, without letting it change those parts."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial

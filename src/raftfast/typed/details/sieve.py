@@ -8,8 +8,6 @@ value where another has restored copies. So parts count as repeated if they are 
 whose equal parts are separate mutable objects, and it does so by a wide margin.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from enum import Enum

@@ -1,7 +1,5 @@
 """Gives the details of a snapshot the values of a `LargeDict`, without opening that dict."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The view of a `LargeDict`'s keys in a command. Both twins use it, so they give the same sets in the same order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, KeysView, Set
 from typing import Any, NoReturn
 

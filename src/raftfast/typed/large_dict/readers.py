@@ -4,8 +4,6 @@ A command holds a lock while its dict has such rows, and a reader copies one onl
 them all as they were when it began. So the first command that runs during a loop *freezes* them: it copies them all.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Iterable

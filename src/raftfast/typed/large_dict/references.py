@@ -1,7 +1,5 @@
 """Follows the references between the parts of a value, including those in attributes that are no fields."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Gives a digest the sums of a `LargeDict`, and reads only the pages that have changed since the last one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 
 from raftfast.typed.values.compared_texts import LooseReader, traits_of, without_offsets

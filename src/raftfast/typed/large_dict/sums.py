@@ -1,7 +1,5 @@
 """Sums up rows for a digest, so that only the pages that have changed need to be read again (PROTOCOL 14)."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 
 from . import rows

@@ -12,8 +12,6 @@ A constant of the program, which a command must not change, is replaced by a cop
 From `since.ASSIGNED_DETAILS` on, a value needs no text (`inspection`), and a copy has its details (`copies`).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds the *caches* in the values of a `LargeDict`: the attributes of records that no snapshot keeps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from inspect import getattr_static, ismemberdescriptor
 from typing import Any

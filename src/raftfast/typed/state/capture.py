@@ -1,7 +1,5 @@
 """Writes the fields of a state together with their `details`, and gives those back to fields that were read."""
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left
 from collections import deque

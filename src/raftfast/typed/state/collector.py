@@ -4,8 +4,6 @@ A full collection is due whenever the oldest generation has grown by a quarter. 
 generation make it grow, so these are put off. The collections of the youngest objects go on.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

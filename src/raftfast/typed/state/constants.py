@@ -1,7 +1,5 @@
 """Finds the mutable constants of a program. A command that changed one would change it in one process only."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import deque

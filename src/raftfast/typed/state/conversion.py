@@ -1,7 +1,5 @@
 """Gives the fields of a state the values that a restore would give them, on all members at the same command."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterable

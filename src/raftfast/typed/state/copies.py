@@ -1,7 +1,5 @@
 """Copies an assigned value. If its text would lose something, the copy is made as a snapshot and a restore would."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ A member of an enum is stored by its name, but an `Index` sorts it by its value.
 without a change to the command or the index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import Enum
 

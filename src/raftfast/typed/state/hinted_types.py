@@ -1,7 +1,5 @@
 """Gives single values in a valid value the types of their hints, such as the member of an enum for its value."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from copy import copy as shallow_copy
 from typing import Any

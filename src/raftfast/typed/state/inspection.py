@@ -6,8 +6,6 @@ If it has a cycle, or is deeper than any text, it may lead to the whole state. T
 record inside another one of its hint. So `self.last = new` takes no longer for a longer chain.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from copy import copy as shallow_copy

@@ -1,7 +1,5 @@
 """What a `State` has beside its fields. It encodes and proposes calls, and gives their callers the results."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading

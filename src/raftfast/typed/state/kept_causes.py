@@ -1,7 +1,5 @@
 """Says why values of a `LargeDict` stay objects, and warns if many do."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Collection
 from itertools import islice

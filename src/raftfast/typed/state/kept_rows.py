@@ -7,8 +7,6 @@ a cache. Then `sharing` decides. From `since.CONVERTED_ROWS` on, the value's own
 Each member makes a text of such a value again in its own time, once a copy can't be told from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Finds the attributes of records in which code keeps data that no snapshot has."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ A text has a record once for each path to it. So writing a graph may take expone
 Each answer here depends on the value alone, and so is the same on all members.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum, auto
 from functools import lru_cache

@@ -4,8 +4,6 @@ A reference count can't tell that, because a reader may hold the object. So it i
 before, and among the newest items. Only if it is in none of those places, each field that could hold it is searched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any

@@ -3,8 +3,6 @@
 A local read is a plain attribute access. So the guard changes the object's class, and costs nothing at other times.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Evaluates the type hints of classes and functions, and says which one is at fault if that fails."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re

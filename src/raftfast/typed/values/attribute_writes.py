@@ -3,8 +3,6 @@
 It reads each method once, from top to bottom, and follows local variables. It looks into no other function.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import copy

@@ -4,8 +4,6 @@ Each member fills a cache at another time, and no snapshot keeps it. So `state/u
 outdated, and `state/caches.py` empties those in the values of a `LargeDict`.
 """
 
-from __future__ import annotations
-
 from types import FunctionType
 
 from raftfast.version import since

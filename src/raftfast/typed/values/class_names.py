@@ -3,8 +3,6 @@
 A value outside a union is stored without the name of its class, and a tree has no such name either: renaming is free.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ No digest covers the offset of a named time zone, which comes from each machine'
 ignores the order of keys, which a loop over a set makes differ between processes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterable, Iterator
 from datetime import datetime, time

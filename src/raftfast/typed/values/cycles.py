@@ -9,8 +9,6 @@ A cycle through a hidden record would never be freed. So a class is hidden only 
 attributes: see `expose`. If a program forces one on a frozen record from outside, the next snapshot reveals the record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum
 from inspect import ismemberdescriptor

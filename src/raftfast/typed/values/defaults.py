@@ -1,7 +1,5 @@
 """Finds out what a `default_factory` gives, and whether it gives that in every process and on every day."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

@@ -1,7 +1,5 @@
 """Finds the source of a function or class."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from typing import Any

@@ -4,8 +4,6 @@ An update may add a type to a union. That renames the alternatives around it, an
 its values. Such a text does not fit the shape, so it is rewritten after the usual reading has failed.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import lru_cache
 from typing import Any

@@ -5,8 +5,6 @@ records would block the event loop for a fifth of a second. So the parts of a va
 them alive while the value is freed. No value is changed: other code may still be reading it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

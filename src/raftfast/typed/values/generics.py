@@ -1,7 +1,5 @@
 """Makes a class such as `Page[int]` again. pydantic makes it only when a command asks, so a new process lacks it."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from typing import Annotated, Any

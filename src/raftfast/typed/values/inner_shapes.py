@@ -1,7 +1,5 @@
 """Lists the shapes inside a shape."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from .records import RecordShape

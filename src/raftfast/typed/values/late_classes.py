@@ -1,7 +1,5 @@
 """The classes that exist only after a command has imported or made them. A snapshot may need one before that."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections import namedtuple

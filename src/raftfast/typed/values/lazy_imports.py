@@ -1,7 +1,5 @@
 """Carries out lazy imports, so that what raftfast finds under a name does not depend on what has run before."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from importlib import import_module

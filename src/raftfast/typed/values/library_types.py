@@ -3,8 +3,6 @@
 No library is imported here. A hook of the program comes before these.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

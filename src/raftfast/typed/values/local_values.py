@@ -1,7 +1,5 @@
 """The functions and objects that give each process another value: clocks, chance, counters and the environment."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import os

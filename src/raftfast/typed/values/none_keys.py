@@ -5,8 +5,6 @@ Releases up to 0.14 wrote it as in `{null:1}` and then cut the log, so snapshots
 only the reader of snapshots accepts it: a command with this text must fail on all members alike.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Tells the modules of the user's program from those of libraries."""
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

@@ -1,7 +1,5 @@
 """What raftfast knows about a class of records, whichever library has made it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ A recorded default keeps its JSON for ever, while later updates change how its t
 different JSON. All trees here are linked, and all values are parsed JSON.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, cycle
 from typing import Any

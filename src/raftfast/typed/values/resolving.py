@@ -1,7 +1,5 @@
 """Finds the types that a hint stands for: through aliases, wrappers, type variables and abstract collections."""
 
-from __future__ import annotations
-
 import ipaddress
 import types
 import typing

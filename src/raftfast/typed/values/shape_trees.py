@@ -1,7 +1,5 @@
 """Describes a shape as a tree."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .builtin_types import SHAPES, Flags

@@ -1,7 +1,5 @@
 """Trees: descriptions of types that the members of a cluster exchange, and their comparison."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from functools import lru_cache

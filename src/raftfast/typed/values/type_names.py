@@ -4,8 +4,6 @@ A name spells out what is inside a container: `list[Image|Text]`. So it changes 
 there. The functions here find the names that stand for the same alternative in two programs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Each answer errs on the side of the program: an attribute holds data only if the source leaves no doubt.
 """
 
-from __future__ import annotations
-
 import ast
 import io
 import random

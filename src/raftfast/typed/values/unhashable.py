@@ -4,8 +4,6 @@ A hashable subclass, such as a `frozendict`, would be read as its base type, whi
 the subclass.
 """
 
-from __future__ import annotations
-
 from types import GenericAlias
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """The definitions that both twins of `walk` use."""
 
-from __future__ import annotations
-
 from datetime import timezone
 from enum import IntEnum
 from typing import Any

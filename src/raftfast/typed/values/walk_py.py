@@ -4,8 +4,6 @@ It remembers only the values that have a second reference, as `marshal` does. A 
 such a reference. So `first` differs between members, and everything else depends on the values alone.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache

@@ -17,8 +17,6 @@
 | `sentinel` | the commands and messages of a Sentinel, for clients |
 """
 
-from __future__ import annotations
-
 from .connection import ServerConnection
 from .governor import Governor
 from .group import Group

@@ -1,7 +1,5 @@
 """Tells an operator why a governed group waits or is at risk, and how to go on."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Finds out whether the rivals in an election have equal contents, so that it does not matter which one wins."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The connection of a member to its server, and what the server says of itself."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

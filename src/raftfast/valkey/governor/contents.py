@@ -1,7 +1,5 @@
 """Compares the data of two servers by reading it. Neither server may take writes meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Sequence

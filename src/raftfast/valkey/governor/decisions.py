@@ -3,8 +3,6 @@
 Nothing here has a clock or a socket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ There is one rule: the new primary has every confirmed write that any other serv
 show that, or else their equal contents. If nothing shows it, the group waits for an operator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

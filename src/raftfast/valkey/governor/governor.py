@@ -1,7 +1,5 @@
 """One member of a governed group: asks its server, tells it what the group has agreed on, and decides if it leads."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

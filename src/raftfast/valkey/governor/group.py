@@ -1,7 +1,5 @@
 """The replicated record of a governed group: which servers belong to it, and which of them is the primary."""
 
-from __future__ import annotations
-
 from raftfast.typed.state.state import State, command
 
 from .lineage import Lineage

@@ -1,7 +1,5 @@
 """Keeps one server in the role that the group has given it."""
 
-from __future__ import annotations
-
 import logging
 from ssl import SSLError
 

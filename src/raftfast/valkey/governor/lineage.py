@@ -5,8 +5,6 @@ the servers what a term is to Raft: each primary began with all confirmed writes
 than any amount of an earlier one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Derives a member's orders to its server from the agreed state of the group."""
 
-from __future__ import annotations
-
 from .group import Group
 from .reports import MAX_LAG, NOWHERE, ServerInfo
 

@@ -1,7 +1,5 @@
 """The reports of the servers, and how members pass them on to each other."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields

@@ -3,8 +3,6 @@
 Of the messages about the servers, Jedis follows `+switch-master`, Lettuce all of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ INCRBYFLOAT calculates with 64 binary digits, as Redis does on x86. The code use
 does not depend on a member's processor or libraries.
 """
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 from math import isfinite

@@ -4,8 +4,6 @@ None is a null, `bytes` and `str` are strings, an int is a number and a float a 
 set and a dict a map. A ReplyError may take the place of any value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from itertools import chain

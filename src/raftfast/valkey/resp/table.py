@@ -12,9 +12,8 @@ The store and the client port have a table each:
   redis-cli shows them. Leave out the colon and the arguments if the parameters already say it.
 """
 
-from __future__ import annotations
-
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from sys import maxsize
@@ -71,7 +70,7 @@ class Row:
         """Builds the row of a function. `marks` are flags, and ACL categories that do not follow from them."""
         command, _, subcommand = run.__name__.rstrip("_").partition("_")
         words = 2 if subcommand else 1
-        _, *parameters = inspect.signature(run).parameters.values()
+        _, *parameters = inspect.signature(run, annotation_format=Format.STRING).parameters.values()
         needed = sum(each.kind is each.POSITIONAL_OR_KEYWORD and each.default is each.empty for each in parameters)
         is_open = bool(parameters) and parameters[-1].kind is inspect.Parameter.VAR_POSITIONAL
         summary, _, usage = " ".join((run.__doc__ or "").partition("\n\n")[0].split()).partition(": ")

@@ -3,8 +3,6 @@
 `users` defines what the rules mean. AUTH is in `client_commands`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ BEGIN writes the snapshot to a temporary file on the node. It returns a name, th
 READ returns one piece. END deletes the snapshot, and so does a minute without a READ. Only one backup can be open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Commands about the connection itself, such as PING, HELLO, AUTH, CLIENT, SELECT, QUIT and RESET."""
 
-from __future__ import annotations
-
 import time
 
 from raftfast.valkey.resp.numbers import integer, parse_int

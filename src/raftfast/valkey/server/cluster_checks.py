@@ -1,7 +1,5 @@
 """Checks a CLUSTER command against a cluster state that may lag behind the leader's (NODESCONF 3.3)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 

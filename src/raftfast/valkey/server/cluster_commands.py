@@ -4,8 +4,6 @@ The functions check their arguments in the same order as Redis, so that clients 
 its cluster state then check each change by their own rules.
 """
 
-from __future__ import annotations
-
 import ipaddress
 
 from raftfast.config import BUS_PORT_OFFSET

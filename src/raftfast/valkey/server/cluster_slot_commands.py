@@ -4,8 +4,6 @@
 checked.
 """
 
-from __future__ import annotations
-
 from raftfast.records import SLOTS
 from raftfast.valkey.resp.numbers import integer
 from raftfast.valkey.resp.replies import OK, ReplyError, Value, text

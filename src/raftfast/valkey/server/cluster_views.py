@@ -3,8 +3,6 @@
 They never change the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Set
 from dataclasses import replace
 

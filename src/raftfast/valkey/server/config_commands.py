@@ -1,7 +1,5 @@
 """The CONFIG command: the settings that clients can see, and the ones that they can change."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftfast.errors import ConfigError

@@ -9,8 +9,6 @@ after a number of steps. A command is one step, and so is each argument of a lon
 several.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

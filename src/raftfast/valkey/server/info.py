@@ -3,8 +3,6 @@
 Primaries and replicas are those of `topology`, not the roles in Raft. CLUSTER INFO is in `cluster_views`.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -4,8 +4,6 @@
 shard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from raftfast.messages import Publish

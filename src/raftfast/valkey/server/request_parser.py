@@ -3,8 +3,6 @@
 This module does no I/O. `resp.replies` encodes the replies.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

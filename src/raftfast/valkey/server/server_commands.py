@@ -3,8 +3,6 @@
 INFO is in `info`, CONFIG in `config_commands`.
 """
 
-from __future__ import annotations
-
 import time
 
 from raftfast.valkey.resp.replies import Encoded, Members, ReplyError, StatusReply, Value, encode_reply

@@ -4,8 +4,6 @@ All replies about the cluster use this view. `as_assigned` returns it for nodes 
 `as_one_shard` for nodes with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ In a usage line, words in capitals are literal, `[...]` is optional, `|` separat
 repeated, and round brackets form a group.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ The store does no I/O and knows nothing about nodes or sockets. Applying a comma
 anything else that could make two members differ. `table.py` explains how to add a command.
 """
 
-from __future__ import annotations
-
 from .builtin_scripts import SCRIPTS, digest_of
 from .command_encoding import decode_command, now_ms, pack
 from .common import MAX_KEY_BYTES, check_keys, check_pattern

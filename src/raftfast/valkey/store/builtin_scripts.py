@@ -5,8 +5,6 @@ the wrong type, nothing is changed. No more functions are added: the log of an o
 other scripts run on the member that was asked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from hashlib import sha1

@@ -4,8 +4,6 @@ The order of the elements is part of the state. It depends only on the commands,
 never come from the order of a Python `set`, which differs between processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import ClassVar, Self
 

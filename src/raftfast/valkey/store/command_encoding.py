@@ -4,8 +4,6 @@ The format is `<milliseconds>,<2 or 3>,<length>,…:<bytes>`: one list of number
 numbers contain no newline, so most commands need no escaping in the log.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Helpers for commands of several types: options, counts, expiry times, random elements and scans."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """Commands for keys of any type, and for their expiry times."""
 
-from __future__ import annotations
-
 from raftfast.runtime.patterns import MAX_PATTERN_BYTES
 from raftfast.valkey.resp.numbers import MAX_INT64, integer, parse_int
 from raftfast.valkey.resp.replies import OK, ReplyError, StatusReply, Value, text

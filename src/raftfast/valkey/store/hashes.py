@@ -1,7 +1,5 @@
 """Hashes: fields with values, in the order in which they were added."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 

@@ -10,8 +10,6 @@ command gets the latest time, which never runs backwards. If it is larger, one o
 which one, so the command keeps its own time. A follower whose clock is wrong uses the leader's (`runtime/clocks.py`).
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import zlib

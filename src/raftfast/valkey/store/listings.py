@@ -3,8 +3,6 @@
 Keys are listed between two cursors of SCAN. The transaction has a checksum of them, which each member computes again.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Lists: fast at both ends, and slower towards the middle."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice

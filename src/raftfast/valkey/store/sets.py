@@ -1,7 +1,5 @@
 """Commands for sets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 

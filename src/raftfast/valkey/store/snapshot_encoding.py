@@ -9,8 +9,6 @@ A snapshot without scripts has the form `kv 2`, which members of level 1 can rea
 Snapshots are written and read piece by piece, beside the event loop. No step covers all keys.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ The order is kept in a list, so adding or removing a member moves all that follo
 about 100,000 members.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Streams: entries with fields and values, sorted by their ids. Consumer groups are not supported."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Commands for strings and numbers."""
 
-from __future__ import annotations
-
 from raftfast.valkey.resp.numbers import MAX_INT64, as_text, floating, integer
 from raftfast.valkey.resp.replies import OK, ReplyError, Value
 from raftfast.valkey.resp.table import Key, Pair

@@ -8,8 +8,6 @@ member.
 `resp.table` says how the function's name, parameters and docstring become a row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftfast.valkey.resp.replies import ReplyError, Value

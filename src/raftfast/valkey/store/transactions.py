@@ -3,8 +3,6 @@
 WATCH is a log entry, too. It makes all members record when the key changes. For other keys this is not recorded.
 """
 
-from __future__ import annotations
-
 from raftfast.valkey.resp.numbers import integer
 from raftfast.valkey.resp.replies import MAX_REPLY_BYTES, NO_LIST, TOO_LARGE, ReplyError, Value, size_of
 from raftfast.valkey.resp.table import Key

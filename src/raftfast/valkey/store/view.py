@@ -5,8 +5,6 @@ unless one of the keys or a listing of keys has changed in the meantime, then do
 run in this way.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import defaultdict
 from random import Random

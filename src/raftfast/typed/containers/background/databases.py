@@ -3,8 +3,6 @@
 Django is used only if the program has imported and configured it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

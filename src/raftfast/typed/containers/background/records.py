@@ -9,8 +9,6 @@ Another process may have written the record, with a wrong clock or with another 
 - A schedule that has not written the record waits for its next beginning, and never turns the record back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """The periods of a periodic task. Each process computes the same ones from its wall clock. Times are Unix times."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo

@@ -4,8 +4,6 @@ A fetch has a *ticket*, under which the cluster remembers what it gave. So the p
 never saw, after any time and as often as necessary.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Gives back jobs, items that no caller got, and places in the queues of locks when a node stops gracefully."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

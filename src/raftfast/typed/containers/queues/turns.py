@@ -6,8 +6,6 @@ the job is still due after a while. The line is a hint: a wrong one delays a job
 The commands that fetch and confirm jobs also move their process in the line. So a job needs no further entry.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import takewhile
 

@@ -5,8 +5,6 @@ the same process may skip it while its removal is on the way. Tasks of other pro
 new holder, which expires no earlier than its lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Mapping

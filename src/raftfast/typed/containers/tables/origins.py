@@ -4,8 +4,6 @@ An *origin* is the wall time at which the cluster's clock was 0. With right cloc
 and grows by the time for which all are down. So an origin that falls shows that the wall clocks have gone back.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 MAX_ERROR = 1.0

@@ -3,8 +3,6 @@
 `job_tables` moves the job accordingly. All members must compute the same pause, so a change needs a new level.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 PAUSE = 1.0

@@ -1,7 +1,5 @@
 """The sums of large tables for a digest. A page is read again only after a change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from typing import NamedTuple
 

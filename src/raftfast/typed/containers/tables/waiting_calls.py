@@ -3,8 +3,6 @@
 The node sends its commands in order. But these calls are no commands yet, because the agreement decides their form.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

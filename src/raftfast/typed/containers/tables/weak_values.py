@@ -4,8 +4,6 @@ A `WeakValueDictionary` runs Python code in the thread that frees a value. If a 
 the SystemExit of its handler, and the process runs on. So the callbacks here consist of built-ins.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from weakref import ref
 

@@ -1,7 +1,5 @@
 """Checks the values that a query gives for a field or for a part of the key."""
 
-from __future__ import annotations
-
 from raftfast.typed.values.builtin_types import Flags
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH
 from raftfast.typed.values.shapes import ChoiceShape, Refused, SizeBudget, must_be

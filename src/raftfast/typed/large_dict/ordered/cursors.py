@@ -4,8 +4,6 @@ A cursor is Base64 of a checksum and the entry. The checksum also covers the que
 Anyone can compute it. But an entry only narrows a range, so no cursor leads to rows that its query would not return.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from contextlib import suppress

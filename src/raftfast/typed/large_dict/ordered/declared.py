@@ -1,7 +1,5 @@
 """Takes the indexes that the class of a state declares to the forms of their fields."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Any
 

@@ -4,8 +4,6 @@ An entry has the parts of the indexed fields, and then an *ending*: the parts of
 of the type `str` or `UUID` needs no text, because its part *spells* it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import Any, NamedTuple

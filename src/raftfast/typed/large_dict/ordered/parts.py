@@ -4,8 +4,6 @@ A payload has no byte below 2. Commands depend on the order, and a cursor has an
 another release. So the bytes are fixed, and tests/vectors/index.json has examples.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Describes where the text of a row has the indexed values. Both twins of `entries` follow these descriptions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal

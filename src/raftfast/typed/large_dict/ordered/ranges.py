@@ -1,7 +1,5 @@
 """Turns the arguments of a query into a range of entries."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from . import entries, parts

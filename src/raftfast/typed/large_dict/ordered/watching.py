@@ -5,8 +5,6 @@ what the index has. If a command stores many records and queries after each, tha
 the rest of such a command, the class of the records gets a `__setattr__` and a `__delattr__` that report to the index.
 """
 
-from __future__ import annotations
-
 import threading
 from abc import ABCMeta
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Finds the counters that a function keeps outside the fields. A restart begins them again."""
 
-from __future__ import annotations
-
 import ast
 import itertools
 from collections.abc import Callable, Container, Iterator

@@ -1,7 +1,5 @@
 """The files of the program's own modules. Only `Files.resolve` imports anything."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import linecache

@@ -1,7 +1,5 @@
 """Follows a name through the imports of the program's own modules, and through the tables that it holds."""
 
-from __future__ import annotations
-
 import ast
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Looks up the objects for which the names in a function stand in this process."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import os

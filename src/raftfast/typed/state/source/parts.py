@@ -1,7 +1,5 @@
 """Keeps and compares the digests of commands. Each has a name for people, which parts of several modules may share."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the imports and the classes in the body of a function, so that a restore can repeat them."""
 
-from __future__ import annotations
-
 import ast
 import symtable
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Finds the statements of a function whose values lead neither to the state nor to the result."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Callable, Collection, Container
 

@@ -1,7 +1,5 @@
 """Finds the statements that bind or change each name of a module, a class or an enclosing function."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A wrong finding stops a sound program. So this follows far fewer names than `reach` does: only those that are sure.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

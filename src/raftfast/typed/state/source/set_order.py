@@ -3,8 +3,6 @@
 Most loops over a set are sound, and so is a list that is sorted later. So only a few sure forms count.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Callable, Iterator
 from typing import Any, get_args, get_origin

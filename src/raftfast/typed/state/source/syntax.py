@@ -1,7 +1,5 @@
 """Small questions about syntax trees. Nothing here changes a tree."""
 
-from __future__ import annotations
-
 import ast
 import zlib
 from collections.abc import Collection, Container, Iterable, Mapping

@@ -5,8 +5,6 @@ others are its replicas. A command that asks for this state succeeds and changes
 command that asks for another state is refused. FAILOVER hands over leadership.
 """
 
-from __future__ import annotations
-
 from raftfast.valkey.resp.replies import OK, ReplyError, Value, text
 from raftfast.valkey.server.cluster_checks import check_state
 from raftfast.valkey.server.cluster_slot_commands import (

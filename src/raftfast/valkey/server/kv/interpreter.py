@@ -1,7 +1,5 @@
 """Starts `lua_process` for the scripts of a member, and talks to it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

@@ -14,8 +14,6 @@ Both sides send frames: the length as a line of digits, and the data. The node s
 A list is an array of RESP2. A number in it is a status line, because only the node knows how to format numbers.
 """
 
-from __future__ import annotations
-
 import resource
 import signal
 import sys

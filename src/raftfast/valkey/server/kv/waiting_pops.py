@@ -7,8 +7,6 @@ it is proposed like any other write when a key has an element for the client. Cl
 same element. The later pop in the log then finds nothing, and its client keeps its place in the queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager, suppress
