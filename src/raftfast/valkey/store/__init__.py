@@ -7,9 +7,8 @@ anything else that could make two members differ. `table.py` explains how to add
 from .builtin_scripts import SCRIPTS, digest_of
 from .command_encoding import decode_command, now_ms, pack
 from .common import MAX_KEY_BYTES, check_keys, check_pattern
-from .key_value_machine import KeyValueStore
+from .key_value_machine import COMMANDS, KeyValueStore
 from .keyspace import Over
-from .table import COMMANDS
 from .view import View
 
 __all__ = [

@@ -23,8 +23,8 @@ from .sets import Set
 from .sorted_sets import SortedSet
 from .table import commands
 
-command = commands("scripting")
-log_command = commands("log")
+ROWS, command = commands("scripting")
+LOG_ROWS, log_command = commands("log")
 
 _MAX_LOADED_BYTES = 16 << 20
 """Longest total length of the scripts that clients have loaded."""

@@ -11,7 +11,7 @@ from .common import cursor_of, options_of
 from .keyspace import Keyspace
 from .table import commands
 
-command = commands("generic")
+ROWS, command = commands("generic")
 
 
 @command("readonly", "fast")

@@ -12,7 +12,7 @@ from .common import amount_of, cursor_of, pick_random, scan_elements
 from .keyspace import Keyspace
 from .table import commands
 
-command = commands("hash")
+ROWS, command = commands("hash")
 
 
 class Hash(Collection):

@@ -17,7 +17,7 @@ from .table import commands
 END = BUCKETS << 32
 """The cursor behind all keys."""
 
-command = commands("log")
+ROWS, command = commands("log")
 
 
 def cursor_at(key: bytes) -> int:

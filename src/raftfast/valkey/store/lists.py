@@ -13,7 +13,7 @@ from .common import amount_of, count_of, first_key_with, options_of, seconds_of,
 from .keyspace import Keyspace
 from .table import commands
 
-command = commands("list")
+ROWS, command = commands("list")
 
 
 class List(Collection):

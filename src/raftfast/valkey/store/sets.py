@@ -12,7 +12,7 @@ from .common import amount_of, count_of, cursor_of, options_of, pick_random, sca
 from .keyspace import Keyspace
 from .table import commands
 
-command = commands("set")
+ROWS, command = commands("set")
 
 
 class Set(Collection):

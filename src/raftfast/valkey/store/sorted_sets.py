@@ -20,7 +20,7 @@ from .common import count_of, cursor_of, first_key_with, scan_elements, window
 from .keyspace import Keyspace
 from .table import commands
 
-command = commands("sorted-set")
+ROWS, command = commands("sorted-set")
 
 _BYTES = struct.Struct(">d")
 _FEW_SCORES = 100

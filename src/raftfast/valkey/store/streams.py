@@ -22,7 +22,7 @@ _LAST = (_MAX_ID_PART, _MAX_ID_PART)
 _NO_ID = "ERR Invalid stream ID specified as stream command argument"
 _SYNTAX = "ERR syntax error"
 
-command = commands("stream")
+ROWS, command = commands("stream")
 
 
 class Stream(Collection):

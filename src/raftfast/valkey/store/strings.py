@@ -16,7 +16,7 @@ Each APPEND copies the whole value on the event loop of every member.
 
 _EXPIRY_OPTIONS = b"EX PX EXAT PXAT"
 
-command = commands("string")
+ROWS, command = commands("string")
 
 
 @command("readonly", "fast")

@@ -11,25 +11,26 @@ member.
 from collections.abc import Callable
 
 from raftfast.valkey.resp.replies import ReplyError, Value
-from raftfast.valkey.resp.table import Row, find, put
+from raftfast.valkey.resp.table import Row, find
 
 from .keyspace import Keyspace
 
 COMMANDS: dict[bytes, Row] = {}
-"""All commands of the store by name, in capitals."""
+"""All commands of the store by name, in capitals. `key_value_machine` puts the rows of the other modules into it."""
 
 
-def commands[Run: Callable[..., Value]](group: str) -> Callable[..., Callable[[Run], Run]]:
-    """Returns a decorator that adds functions to the table, in one group such as `string` or `generic`."""
+def commands[Run: Callable[..., Value]](group: str) -> tuple[list[Row], Callable[..., Callable[[Run], Run]]]:
+    """Returns an empty list of rows, and the decorator that adds functions to it. `group` is a word like `string`."""
+    rows: list[Row] = []
 
     def command(*marks: str, frees: bool = False) -> Callable[[Run], Run]:
         def add(run: Run) -> Run:
-            put(COMMANDS, Row.of(run, marks, group=group, frees=frees))
+            rows.append(Row.of(run, marks, group=group, frees=frees))
             return run
 
         return add
 
-    return command
+    return rows, command
 
 
 def execute(db: Keyspace, line: list[bytes]) -> Value:

@@ -10,7 +10,7 @@ from raftfast.valkey.resp.table import Key
 from .keyspace import Keyspace
 from .table import COMMANDS, commands, execute
 
-command = commands("log")
+ROWS, command = commands("log")
 
 
 @command("write", "fast")
