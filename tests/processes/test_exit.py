@@ -164,9 +164,9 @@ else:
     assert mail_in(tmp_path, address) == ["child", *ALL_WRITERS]
 
 
-@pytest.mark.parametrize(("method", "expected"), [("spawn", ["handler", "main"]), ("fork", ["main"])])
-def test_child_of_multiprocessing_stores_its_state(
-    tmp_path: Path, address: str, method: str, expected: list[str]
+@pytest.mark.parametrize("method", ["spawn", "forkserver", "fork"])
+def test_child_of_multiprocessing_stores_its_state_and_serves_its_exit_handler(
+    tmp_path: Path, address: str, method: str
 ) -> None:
     program = f"""
 import multiprocessing
@@ -183,7 +183,20 @@ if __name__ == "__main__":
     sys.exit(process.exitcode)
 """
     assert STORED in log_of(DROPPED + program, tmp_path, address)
-    assert mail_in(tmp_path, address) == expected
+    assert mail_in(tmp_path, address) == ["handler", "main"]
+
+
+def test_exit_with_lazy_imports_ends_the_wait_of_a_pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHON_LAZY_IMPORTS", "all")
+    program = """
+from concurrent.futures import ThreadPoolExecutor
+
+mail = start()
+pool = ThreadPoolExecutor(1)
+pool.submit(consume, mail)
+wait_for_open_calls(mail, 1)
+"""
+    assert STORED in log_of(DROPPED + program, tmp_path)
 
 
 def test_state_is_stored_before_an_exit_handler_ends_the_process(tmp_path: Path) -> None:

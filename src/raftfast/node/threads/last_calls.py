@@ -16,14 +16,13 @@ One `shutdown_timeout` covers all steps, but each gets at least a node timeout.
 
 import asyncio
 import atexit
-import concurrent.futures.thread  # noqa: F401  # see the end of this module
 import gc
 import logging
-import multiprocessing
 import sys
 import threading
 import time
 from contextlib import suppress
+from importlib import import_module
 
 from raftfast.errors import RaftError
 from raftfast.runtime.tasks import start_task
@@ -125,11 +124,6 @@ class _AfterExitHandlers:
                 node.wait_until_closed()
 
 
-def _runs_exit_handlers() -> bool:
-    """Returns False in a forked child of `multiprocessing`, which ends by `os._exit`."""
-    return multiprocessing.parent_process() is None or multiprocessing.get_start_method(allow_none=True) == "spawn"
-
-
 def _sort_nodes() -> tuple[list[Owner], list[_Dropped]]:
     """Returns the nodes that close at once, and those that serve last calls."""
     kept: list[Owner] = []
@@ -138,7 +132,7 @@ def _sort_nodes() -> tuple[list[Owner], list[_Dropped]]:
         thread = node.thread
         if thread.running or thread.is_loading:
             thread.note_exit()
-        if thread.running and _runs_exit_handlers() and not node.has_own_close:
+        if thread.running and not node.has_own_close:
             thread.owner = None  # frees the node, unless the program refers to it
             if _IS_FREE_THREADED and node.owner() is not None:
                 gc.collect()  # otherwise only the thread that has created the node frees it, and that may be idle
@@ -170,7 +164,7 @@ def _on_end_of_main_thread() -> None:
         raise
 
 
-# Python calls these hooks in reverse order, before it joins threads. That of the pools was registered by the import
-# above, so this one runs first, and ends a `get` for which a pool would wait for ever. If Python lacks the private
-# function, `atexit` runs this after all threads have ended.
-getattr(threading, "_register_atexit", atexit.register)(_on_end_of_main_thread)
+# Python calls these hooks in reverse order, before it joins threads. The pools register theirs when they are imported,
+# which must not be put off. So this one runs first, and ends a `get` for which a pool would wait for ever.
+import_module("concurrent.futures.thread")
+threading._register_atexit(_on_end_of_main_thread)  # type: ignore[attr-defined]
