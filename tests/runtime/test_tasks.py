@@ -108,6 +108,28 @@ async def test_kept_task_is_logged_and_started_again_until_it_returns(caplog: py
     caplog.clear()
 
 
+async def test_kept_task_is_started_again_although_logging_fails() -> None:
+    loop = asyncio.get_running_loop()
+    reported: list[object] = []
+    handler = loop.get_exception_handler()
+    loop.set_exception_handler(lambda _, context: reported.append(context["exception"].args[0]))
+    runs = 0
+
+    async def work() -> None:
+        nonlocal runs
+        runs += 1
+        if runs == 1:
+            raise KeyError
+
+    def log(level: int, text: str) -> None:
+        raise OSError(level)
+
+    tasks.KeptTask("sweep", work, loop, log)
+    await until(lambda: runs == 2)
+    loop.set_exception_handler(handler)
+    assert reported == [logging.ERROR, logging.WARNING]
+
+
 async def test_keys_expire_after_the_program_has_cancelled_all_tasks(tmp_path: Path) -> None:
     async with Node(tmp_path) as node:
         for task in asyncio.all_tasks() - {asyncio.current_task()}:

@@ -64,22 +64,19 @@ class KeptTask:
         self.task.add_done_callback(self._on_done)
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled():
-            error = task.exception()
-            if error is None:
-                return
-            if not isinstance(error, SystemExit | KeyboardInterrupt):  # asyncio has raised these to the program
-                trace = "".join(format_exception(error)).rstrip()
-                self._log(logging.ERROR, f"the task to {self._what} has failed:\n{trace}")
-        if self.is_kept:
+        error = None if task.cancelled() else task.exception()
+        if self.is_kept and (task.cancelled() or error is not None):  # first, because logging may fail
             # Not at once: a program that stops may cancel all tasks first, and then close its node.
             self._loop.call_later(_RESTART_PAUSE, self._restart)
+        if not isinstance(error, SystemExit | KeyboardInterrupt | None):  # asyncio has raised these to the program
+            trace = "".join(format_exception(error)).rstrip()
+            self._log(logging.ERROR, f"the task to {self._what} has failed:\n{trace}")
 
     def _restart(self) -> None:
         if self.is_kept:
             how = "was cancelled" if self.task.cancelled() else "has ended"
-            self._log(logging.WARNING, f"the task to {self._what} {how} while its node runs, so it starts again")
             self._start()
+            self._log(logging.WARNING, f"the task to {self._what} {how} while its node runs, so it starts again")
 
     def cancel(self) -> None:
         """Ends the task for good."""
