@@ -63,8 +63,9 @@ class _Hints:
     """What a shape tells about its values."""
 
     def __init__(self, shape: Shape) -> None:
-        shapes = {shape, *shapes_inside(shape)}
-        records = {each: shapes_inside(each) for each in shapes if isinstance(each, RecordShape)}
+        shapes_in = partial(shapes_inside, with_skipped=False)
+        shapes = {shape, *shapes_in(shape)}
+        records = {each: shapes_in(each) for each in shapes if isinstance(each, RecordShape)}
         nesting: set[Shape] = {each for each, inside in records.items() if each in inside}
         nesting.update(each for each in shapes if isinstance(each, JsonShape))
         self.nests = bool(nesting)
@@ -77,7 +78,7 @@ class _Hints:
                 outline = self.records[record.kind] = outline_of(record)
                 for name, read in zip(outline.names, outline.reads, strict=True):
                     inner = record.fields[name].shape
-                    if inner in nesting or not nesting.isdisjoint(shapes_inside(inner)):
+                    if inner in nesting or not nesting.isdisjoint(shapes_in(inner)):
                         self._nesting.setdefault(record.kind, set()).add(read)
 
     def test(self, is_by_value: bool, twin: Any = walk) -> Callable[[Any], bool]:

@@ -58,6 +58,11 @@ class FieldCapture:
         self._wrong_items: dict[str, list[tuple[Any, ...]]] = {}
         self._wrong_fields: list[str] = []
 
+    @staticmethod
+    def form_for(form: Form) -> Form:
+        """Takes the form that a field has in snapshots, and returns the one to pass to this class."""
+        return form
+
     def parts(self, name: str) -> Iterable[Part] | None:
         """Returns the text of a field, or None if it has none."""
         form, value = self._forms[name], self._values[name]
@@ -151,11 +156,11 @@ class FieldCapture:
 class DigestCapture(FieldCapture):
     """Gives the parts that a digest covers. Nobody can read them again."""
 
-    def __init__(
-        self, forms: dict[str, Form], values: dict[str, Any], classes: Classes, level: int, *, is_loose: bool
-    ) -> None:
-        super().__init__(forms, values, classes, level)
-        self._is_loose = is_loose
+    _is_loose = False
+
+    @staticmethod
+    def form_for(form: Form) -> Form:
+        return form.compared()
 
     def parts(self, name: str) -> Iterable[Part] | None:
         form, parts = self._forms[name], super().parts(name)
@@ -171,6 +176,12 @@ class DigestCapture(FieldCapture):
 
     def _checksum(self, details: Details) -> Iterator[bytes]:
         yield b"=%d" % (details.loose_checksum() if self._is_loose else details.finish()[0] or 0)
+
+
+class LooseDigestCapture(DigestCapture):
+    """Also leaves out the order of keys."""
+
+    _is_loose = True
 
 
 def can_keep(field: Any, refused: Refused, classes: Classes, level: int) -> bool:

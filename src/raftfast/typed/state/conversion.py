@@ -13,7 +13,6 @@ from raftfast.typed.large_dict.mapping import LargeDict
 from raftfast.typed.values import codec
 from raftfast.typed.values.encoding import Form, parsed
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter
-from raftfast.typed.values.records import FieldRule
 from raftfast.version import since
 
 from .capture import DETAILS, FieldCapture, apply_details, texts_of, without_mark
@@ -124,15 +123,10 @@ def _fields_in(details: list[Any]) -> set[str]:
 
 def _log_failed_conversion(name: str, old: Form, error: Exception) -> None:
     """Warns if the field keeps values that members may have set differently. Other failures do no harm."""
-    if has_additions(old):
+    if old.has_additions:
         _log.warning("the agreement can't reset the new fields in %s, so the members can differ: %s", name, error)
     else:
         _log.info("the agreement leaves %s as it is: %s", name, error)
-
-
-def has_additions(form: Form) -> bool:
-    """Returns whether a record of this form has a field that the agreed program lacks."""
-    return any(field.rule is FieldRule.OMIT for record in form.builder.records for field in record.fields.values())
 
 
 def decoded(form: Form, level: int, pieces: Callable[[], Iterable[bytes]]) -> Any:

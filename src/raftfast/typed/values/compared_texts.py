@@ -40,7 +40,7 @@ _TRAITS: WeakKeyDictionary[Shape, Traits] = WeakKeyDictionary()
 def traits_of(shape: Shape) -> Traits:
     """Returns the traits of a type, and remembers them."""
     if (traits := _TRAITS.get(shape)) is None:
-        shapes = {shape, *shapes_inside(shape)}
+        shapes = {shape, *shapes_inside(shape, with_skipped=False)}
         has_times = any(kind in (datetime, time) for each in shapes for kind in each.kinds)
         has_keys = any(dict in each.kinds for each in shapes)
         has_set = any(isinstance(each, CollectionShape) and each.is_set for each in shapes)

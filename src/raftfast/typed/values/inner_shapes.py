@@ -7,21 +7,21 @@ from .shapes import CollectionShape, ConvertedShape, DictShape, OptionalShape, S
 from .unions import UnionShape
 
 
-def shapes_inside(shape: Shape) -> set[Shape]:
-    """Returns the shapes of all that a value may contain, at any depth."""
+def shapes_inside(shape: Shape, *, with_skipped: bool = True) -> set[Shape]:
+    """Returns the shapes of all that a value may contain, at any depth. See `RecordField.is_skipped`."""
     found: set[Shape] = set()
     left = [shape]
     while left:
-        new = set(_inner_shapes(left.pop())) - found
+        new = set(_inner_shapes(left.pop(), with_skipped)) - found
         found |= new
         left += new
     return found
 
 
-def _inner_shapes(shape: Shape) -> Iterable[Shape]:
+def _inner_shapes(shape: Shape, with_skipped: bool) -> Iterable[Shape]:
     match shape:
         case RecordShape():
-            return [field.shape for field in shape.fields.values()]
+            return [field.shape for field in shape.fields.values() if with_skipped or not field.is_skipped]
         case OptionalShape() | ConvertedShape():
             return [shape.inner]
         case UnionShape():
