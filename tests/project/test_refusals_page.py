@@ -31,7 +31,7 @@ MISTAKES = {
     "State itself uses this name": "belong: int = 0",
     "but a command can't wait": "@command\n    async def add(self) -> None: ...",
     "has no argument self": "add = command(lambda *args, **kwargs: None)",
-    "raises can't have": "@command(raises=OSError)\n    def add(self) -> None: ...",
+    "raises can't have": "@command(raises=MemoryError)\n    def add(self) -> None: ...",
     "must define both snapshot() and restore(), or neither": "def snapshot(self): return b''",
     "an Index needs a LargeDict": "rows: dict[str, int]\n    by_key = Index('rows')",
     "an Index can't sort": "rows: LargeDict[frozenset[int], int]\n    by_key = Index('rows')",

@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Iterable
 from contextlib import suppress
 
-from raftfast.errors import LOCAL_ERRORS, TimedOut
+from raftfast.errors import TimedOut, is_local
 from raftfast.typed.values import walk
 from raftfast.typed.values.shapes import Refused
 
@@ -66,9 +66,9 @@ class Guard[V]:
         for row in rows:
             try:
                 frozen[id(row)] = self.frozen(row.value)
-            except LOCAL_ERRORS:
-                raise
-            except Exception:  # the command must not fail for a reader, which meets this error again
+            except Exception as error:  # the command must not fail for a reader, which meets this error again
+                if is_local(error):
+                    raise
                 continue
         return frozen
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from raftfast.errors import LOCAL_ERRORS
+from raftfast.errors import is_local
 from raftfast.typed.large_dict.row_types import RowFormat
 from raftfast.typed.values import codec
 from raftfast.typed.values.builtin_types import SHAPES
@@ -145,9 +145,9 @@ class Layout:
 def _cell_of(value: object, name: str) -> object:
     try:
         return dict.get(value, name) if isinstance(value, dict) else getattr(value, name, None)
-    except LOCAL_ERRORS:
-        raise
-    except Exception:  # a property must not make a command fail here
+    except Exception as error:  # a property must not make a command fail here
+        if is_local(error):
+            raise
         return None
 
 

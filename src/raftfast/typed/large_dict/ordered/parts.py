@@ -12,7 +12,7 @@ from types import NoneType
 from typing import Any, Final
 from uuid import UUID
 
-from raftfast.errors import LOCAL_ERRORS
+from raftfast.errors import is_local
 
 END: Final = b"\1"
 HIGH: Final = b"\xff\xff"
@@ -120,9 +120,9 @@ def open_part(value: object) -> bytes:
     kind = ordered_class(value)
     try:
         return UNORDERED if kind is None else _WRITERS[kind](value)
-    except LOCAL_ERRORS:
-        raise
-    except Exception:  # from a subclass, or from a `tzinfo` of the program
+    except Exception as error:  # from a subclass, or from a `tzinfo` of the program
+        if is_local(error):
+            raise
         return UNORDERED
 
 
