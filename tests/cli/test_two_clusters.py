@@ -54,11 +54,11 @@ def test_member_of_a_second_cluster_is_named_everywhere(tmp_path, monkeypatch, c
 
         monkeypatch.setenv("RAFTFAST_PEERS", ",".join(peers))
         for address in ([], [healthy], [odd]):
-            assert run(["status", *address]) == 0
+            assert run(["status", *address]) == 1
             text = capsys.readouterr().out
             assert "TWO CLUSTERS" in text
             assert text.startswith(odd) == (address == [odd])
-        assert run(["status", "--json"]) == 0
+        assert run(["status", "--json"]) == 1
         row, other, _ = json.loads(capsys.readouterr().out)["members"]
         assert (row["role"], row["ready"], row["behind"]) == ("voter", False, None)
         assert row["error"] == "answers as another cluster"

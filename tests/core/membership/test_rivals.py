@@ -13,8 +13,8 @@ from raftfast.core.metadata.snapshot_format import table_part
 from raftfast.core.metadata.state import ClusterState
 from raftfast.errors import StorageError
 from raftfast.messages import Hello
-from raftfast.node.restore import renumbered, restored_state
-from raftfast.records import Address
+from raftfast.node.restore import plan_recovery, renumbered, restored_state
+from raftfast.records import Address, HardState
 from raftfast.runtime.ready import is_ready, waits_for
 from raftfast.runtime.storage import BackupHead
 from wiring import Host, Wiring
@@ -42,6 +42,27 @@ def restore(host: Host) -> None:
         host.disk.write_app(9, renumbered([app], 9, 2e9)),
     )
     host.disk.rewrite(stored, None, hard_state=hard_state)
+
+
+def recover(host: Host) -> None:
+    """Stops the host, and changes its folder as `raftfast recover` does."""
+    host.crash()
+    disk = host.disk
+    plan = plan_recovery(disk.load())
+    term = disk.hard.current_term + 1
+    stored = replace(disk.stored, cluster_id=next(host.ids), raft_leader=None)
+    disk.rewrite(stored, stored.last_applied, hard_state=HardState(term, None))
+    disk.append(None, None, disk.last_index + 1, [b"%d %s" % (term, entry.encode()) for entry in plan.entries])
+
+
+def recovered(names: str, chosen: str) -> Wiring:
+    """Returns a stopped cluster, of which the `chosen` members were recovered."""
+    world = cluster(names)
+    for name in names:
+        world[name].crash()
+    for name in chosen:
+        recover(world[name])
+    return world
 
 
 def never_ready(world: Wiring, name: str) -> None:
@@ -156,3 +177,67 @@ def test_last_member_keeps_running_beside_a_cluster_that_does_not_dial_it() -> N
     world.run(3.0)
     assert world["a"].member.founding.rivals.names(world.now) == ["b:17000", "c:17000"]
     assert is_ready(world["a"].member)
+
+
+@pytest.mark.parametrize(("names", "joined"), [("ab", ""), ("abc", ""), ("abcde", "c")])
+def test_first_of_two_recovered_members_goes_on_and_the_second_answers_no_call(names: str, joined: str) -> None:
+    world = recovered(names, "ab")
+    for name in joined:
+        world[name].lose()
+    world.start("a" + joined)
+    world.until(lambda: is_ready(world["a"].member) and is_one(world, "a" + joined))
+    for _ in range(2):
+        world.start("b")
+        call = world["b"].propose(b"y")
+        never_ready(world, "b")
+        assert not call.ok
+        world.run(1.0)
+    world.done(world["a"].propose(b"y"))
+
+
+def test_recovered_member_does_not_yield_to_one_that_starts_later() -> None:
+    world = recovered("abc", "ab")
+    world.start("a")
+    world.until(lambda: is_ready(world["a"].member))
+    world.held = lambda sender, to, message: isinstance(message, Hello) and sender.name == "b"
+    world.start("b")
+    world.until(lambda: world["a"].member.founding.rivals.names(world.now) == ["b:17000"])
+    world.done(world["a"].propose(b"y"))
+    world.release()
+    never_ready(world, "b")
+
+
+def test_recovered_members_that_start_together_do_not_both_serve() -> None:
+    world = recovered("abc", "ab")
+    world.start("ab")
+    calls = [world[name].propose(b"y") for name in "ab"]
+    with pytest.raises(StorageError, match="is in another cluster than"):
+        world.run(1.0)
+    assert not all(call.ok for call in calls)
+
+
+def test_recovered_member_that_was_cut_off_stops_when_it_finds_another_that_serves() -> None:
+    world = recovered("abc", "ab")
+    world.isolate("b")
+    world.start("ab")
+    world.until(lambda: all(is_ready(world[name].member) for name in "ab"))
+    world.heal()
+    with pytest.raises(StorageError, match="is in another cluster than"):
+        world.run(3.0)
+
+
+def test_recovery_works_while_an_old_member_keeps_restarting() -> None:
+    world = recovered("abc", "b")
+    world["c"].lose()
+    for _ in range(2):
+        world.start("a")
+        world.run(0.5)
+        world.start("b")
+        world.until(lambda: is_ready(world["b"].member))
+        assert world["b"].member.founding.rivals.names(world.now) == ["a:17000"]
+        world.done(world["b"].propose(b"y"))
+        world["a"].crash()
+        world["b"].crash()
+    world.start("abc")
+    world.until(lambda: is_one(world, "bc"))
+    world.done(world["c"].propose(b"z"))

@@ -1,6 +1,7 @@
 """Notices other clusters among `peers`, and stops a node that would serve in place of one (PROTOCOL 8.1).
 
-That happens if a backup is restored on one member, or if the old majority returns after `recover`.
+That happens if a backup is restored on one member, if the old majority returns after `recover`, or if several members
+were recovered.
 """
 
 from raftfast.core.context import Context
@@ -13,13 +14,19 @@ from .peers import Peers
 _SPLIT_SECONDS = 30.0
 """Seconds for which the greeting of another cluster counts, and between two errors about it."""
 
+_STARTING = "starting"
+_SERVING = "serving"
+"""The values of `LinkInfo.rivalry`: the other cluster has a quorum, and waits for its first dials or has ended them."""
+
 
 class Rivals:
-    """The other clusters that answer at entries of `peers`. A member must yield to one in two cases:
+    """The other clusters that answer at entries of `peers`. A member must yield to one in three cases:
 
     1. It has never had a name or another member, as after `restore`, and its first dial of an entry finds that cluster.
     2. Its own cluster is smaller than half of `peers`, and most entries lead to that one. A running node also waits
        until that cluster dials it, because its `peers` may only be outdated.
+    3. It is its cluster's only voter, as after `recover`, and that cluster serves under the same `peers`. At a first
+       dial, it is enough that the cluster is about to serve. An old member without a quorum does not count.
     """
 
     def __init__(self, context: Context, peers: Peers) -> None:
@@ -34,6 +41,8 @@ class Rivals:
         self._found: dict[str, tuple[str | None, float]] = {}
         """The other cluster to which an entry of `peers` has last led, and until when that counts."""
         self._found_at_start: set[str | None] = set()
+        self._serving: set[str] = set()
+        """The entries of `peers` whose last greeting has met the condition of case 3."""
         self._dialled_by: str | None = None
         """The last other cluster that has dialled this node."""
         self._next_error_at = 0.0
@@ -58,11 +67,25 @@ class Rivals:
         self._found[info.target] = (info.cluster, now + _SPLIT_SECONDS)
         if info.target in self._unasked:
             self._found_at_start.add(info.cluster)
+        if info.rivalry == _SERVING or (info.rivalry == _STARTING and info.target in self._unasked):
+            self._serving.add(info.target)
+        else:
+            self._serving.discard(info.target)
         others = self.names(now)
         is_odd = 2 * len(others) > len(context.names.listed) or len(others) >= len(context.state.nodes)
         if is_odd and now >= self._next_error_at:
             self._next_error_at = now + _SPLIT_SECONDS
             context.log(self._fault(others), ERROR)
+
+    def rivalry_for(self, info: LinkInfo, now: float) -> str:
+        """Returns what a member of another cluster that has dialled this node must know for case 3."""
+        context = self._context
+        name = info.address and info.address.aux.get("nodename")
+        if name and name not in context.names.listed:  # its `peers` are outdated
+            return ""
+        if not (self._is_only_voter or (context.raft.is_leader and not context.raft.has_lost_quorum(now))):
+            return ""
+        return _STARTING if self.may_have_to_yield(now) else _SERVING
 
     def names(self, now: float) -> list[str]:
         """Returns the entries of `peers` that have lately answered as members of another cluster."""
@@ -70,7 +93,7 @@ class Rivals:
 
     def may_have_to_yield(self, now: float) -> bool:
         """Returns whether a member must not serve yet: `check` will stop it, or may do so after its first dials."""
-        if self._unasked and self._context.phase.is_inside and (self._is_newcomer or self._is_small):
+        if self._unasked and self._context.phase.is_inside and (self._is_only_voter or self._is_small):
             return True
         return self._must_yield(now)
 
@@ -82,7 +105,10 @@ class Rivals:
         context = self._context
         if not (self._found and context.phase.is_inside):
             return False
-        clusters = [self._found[name][0] for name in self.names(now)]
+        names = self.names(now)
+        if self._is_only_voter and not self._serving.isdisjoint(names):
+            return True
+        clusters = [self._found[name][0] for name in names]
         for cluster in {*clusters} - {context.cluster_id}:
             is_first = cluster in self._found_at_start
             has_most = 2 * clusters.count(cluster) > len(context.names.listed) and self._is_small
@@ -93,6 +119,10 @@ class Rivals:
     @property
     def _is_newcomer(self) -> bool:
         return self._newcomer_id == self._context.node_id  # a node that starts over takes a new id
+
+    @property
+    def _is_only_voter(self) -> bool:
+        return self._context.raft.voters == {self._context.node_id}
 
     @property
     def _is_small(self) -> bool:
