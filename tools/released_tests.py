@@ -23,21 +23,7 @@ PUBLIC_TESTS = (
     "tests/testing/test_document.py tests/testing/test_plugin.py tests/testing/test_updating.py"
 )
 
-RENAMED: dict[str, str] = {
-    r"\b_inner\.forms\b": "_inner.schema",
-    r"(from raftfast\.typed)\.router import AGREED, OWN, PROGRAM,": (
-        r"\1.program_tables import AGREED, PROGRAM\n\1.router import OWN,"
-    ),
-    r'setattr\(routers?, "(MAX_\w+)"': r'setattr("raftfast.typed.snapshots.\1"',
-    r"\btyped\.values\.outlines\b": "typed.details.outlines",
-    r"\bnode\.digest\b(?= import)": "node.state_digest",
-    r"\bnode import digest\b": "node import state_digest as digest",
-    r"(divergence\.comparison import .*)\bPace\b": r"\1ComparisonTimes as Pace",
-    r"tables\.conditions import FENCES,": "fences import FENCES,",
-    r"tables\.conditions import checked, conditions_for": "fences import checked, conditions_of, fences_for",
-    r"conditions = conditions_for\((.*)\)": r"conditions = conditions_of(fences := fences_for(\1))",
-    r"(checked\(self\._submit\(command \+ conditions\))": r"\1, fences",
-}
+RENAMED: dict[str, str] = {}
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
 FROM_THIS_CHECKOUT = ("src", "tests/support/wiring.py")

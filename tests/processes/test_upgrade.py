@@ -1,4 +1,4 @@
-"""A busy service goes from raftfast 0.18 to level 6, and through deploys, a lost directory and a restore."""
+"""A busy service goes from raftfast 0.19 to level 7, and through deploys, a lost directory and a restore."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftfast.cli.node_process import HOST, poll, unused_ports
 from releases import release
 
 SCRIPT = Path(__file__).with_name("upgraded_service.py")
-LAST_OF_LEVEL_5 = "5a65068"
+LAST_OF_LEVEL_6 = "19c08ff"
 KINDS = ("command", "key", "amount", "job", "delayed job", "turn")
 PROGRAM = """
 from dataclasses import dataclass, field
@@ -90,8 +90,8 @@ class Service:
     def __init__(self, folder: Path, started: list[Process]) -> None:
         self.folder = folder
         self.processes = started
-        (folder / "0.18").mkdir()
-        self.old = unpack_release(LAST_OF_LEVEL_5, folder / "0.18")["PYTHONPATH"]
+        (folder / "0.19").mkdir()
+        self.old = unpack_release(LAST_OF_LEVEL_6, folder / "0.19")["PYTHONPATH"]
         for number in range(1, FIXED + 1):
             (folder / f"program-{number}").mkdir()
             shutil.copy(release(number, PROGRAM).__file__, folder / f"program-{number}/program.py")
@@ -225,22 +225,22 @@ def test_no_write_is_lost_and_no_member_is_repaired(tmp_path: Path, started: lis
     service.restart(clients[0], kill=True, is_old=True)
     service.restart(service.leader(), kill=True, is_old=True)
 
-    # An upgrade at level 5, in which a member goes back.
+    # An upgrade at level 6, in which a member goes back.
     for member, kill in zip(members, (False, True, False), strict=True):
-        service.restart(member, kill=kill, max_level=5)
+        service.restart(member, kill=kill, max_level=6)
     back = service.leader()
     service.restart(back, kill=True, is_old=True)
     service.all_write()
-    service.restart(back, kill=False, max_level=5)
+    service.restart(back, kill=False, max_level=6)
     for client, kill in zip(clients, (True, False), strict=True):
         service.restart(client, kill=kill)
     service.check(service.acknowledged())
 
-    # At the step to level 6, members have restored their snapshots at different times.
+    # At the step to level 7, members have restored their snapshots at different times.
     for member in members:
-        assert member.status()["level"] == 5
+        assert member.status()["level"] == 6
         service.restart(member, kill=member is members[1])
-    service.until(lambda: all(each.status()["level"] == 6 for each in started), "level 6")
+    service.until(lambda: all(each.status()["level"] == 7 for each in started), "level 7")
     service.all_write(("command",))
     service.restart(service.leader(), kill=True)
     service.check(service.acknowledged())

@@ -1,4 +1,4 @@
-"""A member or client that uses a `State` and each shared container all the time. It runs on raftfast 0.18 too.
+"""A member or client that uses a `State` and each shared container all the time. It runs on raftfast 0.19 too.
 
 The environment has the settings of its node, and the module `program` has its class. It prints `["wrote", KIND, LABEL]`
 for each acknowledged write, and `["failed", ERROR]` for any other. A line on standard input names a function of

@@ -336,11 +336,16 @@ async def test_member_that_has_only_stored_a_call_of_new_code_does_not_replay_it
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick_comparisons")
-async def test_member_with_a_changed_command_stops_at_its_third_repair_below_level_6(shops, tmp_path) -> None:
-    async with site(tmp_path, 3, settings={"max_level": 5}, each=lambda: {"state": shops["first"]()}) as made:
+async def test_member_with_a_changed_constant_stops_at_its_third_repair(tmp_path, monkeypatch) -> None:
+    releases = Releases(tmp_path, monkeypatch)
+    text = "import os\nFEE = int(os.getenv('TEST_FEE', '0'))" + SHOP.format("amount - FEE")
+    first = releases.load(text).Shop
+    monkeypatch.setenv("TEST_FEE", "1")
+    changed = releases.load(text).Shop
+    async with site(tmp_path, 3, each=lambda: {"state": first()}) as made:
         sound = made.members[1]
         await made.members[0].close()
-        odd = await made.server(0, state=shops["changed"]())
+        odd = await made.server(0, state=changed())
         paid = 0
         while odd.failure is None:
             await sound.state.pay(1)

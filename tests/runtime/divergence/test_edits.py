@@ -12,7 +12,6 @@ from client_cluster import Site, site, until
 from node_cluster import ELECTIONS
 from raftfast import CommandFailed, Node, Rejected, UnknownOutcome, cli
 from raftfast.node.internals import run_of
-from raftfast.typed.program_tables import CODE
 from written_releases import Releases
 
 pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_comparisons")]
@@ -302,14 +301,3 @@ async def test_member_that_may_be_wrong_gives_no_backup(release, tmp_path, monke
         monkeypatch.setattr(member.doubt, "has_seen_difference", lambda: True)
         with pytest.raises(Rejected, match="ask another member"):
             await node.backup()
-
-
-async def test_log_names_no_code_below_level_6(release, tmp_path) -> None:
-    first = release("first")
-    async with site(tmp_path, each=lambda: {"state": first()}, settings={"max_level": 5}) as made:
-        await made.members[0].state.note("first", "text")
-        node = await update(made, 0, release("rewrite"))
-        await node.state.note("second", "text")
-        await until(lambda: any(each.status().counters.get("states_compared", 0) > 4 for each in made.members))
-        assert not node._member().state_machine.tables.table(CODE)
-        assert is_plain(node)
