@@ -304,17 +304,15 @@ def agree(group: Group) -> None:
     group.ask_all(MEMBERS, "wait_for_agreement")
 
 
-def compact_and_sweep(group: Group) -> None:
+def compact_all(group: Group) -> None:
     group.ask_all(MEMBERS, "compact")
-    while any(group.ask_all(MEMBERS, "is_sweeping")):
-        time.sleep(0.5)
 
 
 def update(kind: Kind, records: int, rate: int) -> Iterator[list[str]]:
     """Each member in turn stops, starts with the new program and compacts, while the other two take the writes.
 
     A leader resigns before its step, so no step needs an election. Then commands of 1,000 keys change all orders as
-    fast as they can, beside a tenth of the rate. The agreement and the sweep have the full rate again.
+    fast as they can, beside a tenth of the rate. The agreement and the compactions have the full rate again.
     """
     times = ["median, ms", "p99, ms", "max latency, ms"]
     yield [f"{records:,} records in {kind.title}", "seconds", *times, "compactions", "failed calls", "elections"]
@@ -329,20 +327,19 @@ def update(kind: Kind, records: int, rate: int) -> Iterator[list[str]]:
             yield [title, *measure_step(group, partial(restart, number=number), rate, records, others)]
         group.ask_all(MEMBERS, "set_shipping", True)
         step = partial(ship_all, records=records)
-        yield ["all orders get the new field", *measure_step(group, step, math.ceil(rate / 10), records)]
+        yield ["commands change all orders", *measure_step(group, step, math.ceil(rate / 10), records)]
         group.ask_all(MEMBERS, "set_shipping", False)
-        check_cities(group, records, "Lisbon")
         yield ["the agreement", *measure_step(group, agree, rate, records)]
-        yield ["all compact, and sweep to the end", *measure_step(group, compact_and_sweep, rate, records)]
-        check_cities(group, records, "")
+        yield ["all compact", *measure_step(group, compact_all, rate, records)]
+        check_cities(group, records)
         check_digests(group, MEMBERS)
 
 
-def check_cities(group: Group, records: int, wanted: str) -> None:
-    """Raises RuntimeError unless a sample of the orders has this value in the new field, on each member."""
+def check_cities(group: Group, records: int) -> None:
+    """Raises RuntimeError unless a sample of the orders has the default in the new field, on each member."""
     for cities in group.ask_all(MEMBERS, "cities", range(0, records, math.ceil(records / 1000))):
-        if cities != {wanted}:
-            raise RuntimeError(f"a member's orders have the cities {cities}, but all should have {wanted!r}")
+        if cities != {""}:
+            raise RuntimeError(f"a member's orders have the cities {cities}, but the agreement resets them")
 
 
 def print_table(rows: Iterator[list[str]]) -> None:

@@ -294,6 +294,3 @@ class UpdatedMember(LoadedLargeDictMember):
     async def wait_for_agreement(self) -> None:
         while (status := self.node.status()).agreed_program != status.program:
             await asyncio.sleep(0.1)
-
-    async def is_sweeping(self) -> bool:
-        return self.node._machine._router.is_sweeping

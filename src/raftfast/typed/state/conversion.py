@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any
 
 from raftfast.typed.details.classes import Classes
-from raftfast.typed.large_dict.agreement import may_fail
 from raftfast.typed.large_dict.form import LargeForm
 from raftfast.typed.large_dict.mapping import LargeDict
+from raftfast.typed.large_dict.pending import may_fail
 from raftfast.typed.values import codec
 from raftfast.typed.values.encoding import Form, parsed
 from raftfast.typed.values.pieces import PIECE_BYTES, Part, PieceWriter

@@ -1,6 +1,6 @@
 # Opens and closes the `LargeDict`s of a state for each command, a part of rows_c.pyx. It uses no pointers.
 
-cdef long KEPT_OBJECTS = since.KEPT_OBJECTS
+cdef long KEPT_OBJECTS = since.KEPT_OBJECTS, RESET_ROWS = since.RESET_ROWS
 cdef uint64_t REVIEW_RUNS = RUNS_PER_REVIEW
 cdef Py_ssize_t MOST_DECODED = MAX_DECODED, MOST_DECODED_BYTES = MAX_DECODED_BYTES
 
@@ -17,12 +17,15 @@ cdef class Opening:
     def __call__(self, *args):
         state = args[0]
         inner = state._inner
-        cdef bint keeps_objects = <long>inner.schema.level >= KEPT_OBJECTS
+        cdef long level = inner.schema.level
+        cdef bint keeps_objects = level >= KEPT_OBJECTS
         cdef dict fields = state.__dict__, on_live = inner.kept_rows.on_live
         cdef Rows rows
         inner.after = self.closing
         for name in <dict?>inner.plan.large:
             rows = <Rows?>fields[name]._pages
+            if rows.pending is not None and level < RESET_ROWS:
+                rows.follow(None)
             Rows.open(rows, keeps_objects)
             rows.on_live = on_live.get(name) if keeps_objects and on_live else None
         result = self.function(*args)

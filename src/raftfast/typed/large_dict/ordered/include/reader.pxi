@@ -10,7 +10,6 @@
 cdef enum:
     MAX_KNOWN_TEXTS = 4096
     MAX_KNOWN_BYTES = 200
-    MARK_BYTE = 9
 
 cdef int UNION = Step.UNION, TUPLE = Step.TUPLE, RECORD = Step.RECORD, NUMBER = Step.NUMBER, TEXT = Step.TEXT
 cdef int BYTES = Step.BYTES, DATETIME = Step.DATETIME, TIME = Step.TIME
@@ -30,7 +29,7 @@ cdef inline Text skip_value(Text at) noexcept:
     cdef Py_ssize_t depth = 0
     if at[0] == c'"':
         return skip_string(at)
-    while at[0] > MARK_BYTE:
+    while at[0]:
         if at[0] == c'"':
             at = skip_string(at)
             continue
