@@ -8,10 +8,8 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from . import process_hooks
 from .config import Config
-from .core.member import DataPlane, Event
-from .core.metadata.members import ClusterMember
-from .core.metadata.view import ClusterView
 from .errors import (
     Busy,
     ClusterReset,
@@ -43,22 +41,34 @@ from .errors import (
 )
 from .hot import COMPILED, RaftLog, nodesconf, wire
 from .messages import Role
-from .node import Node, Session
-from .runtime.pubsub import Message
 from .statemachine import StateMachine
 from .status import LinkStatus, PeerStatus, Status
-from .typed.containers.counters import SharedCounter
-from .typed.containers.dicts import Change, SharedDict
-from .typed.containers.job_puts import TransactionQueue
-from .typed.containers.locks import Lease
-from .typed.containers.queues.queues import FailedJob, Job, SharedQueue
-from .typed.containers.sets import SharedSet
-from .typed.containers.transactions import Transaction, TransactionDict
-from .typed.large_dict.mapping import LargeDict
-from .typed.large_dict.ordered.queries import Index
-from .typed.state.state import State, command
-from .typed.values.encoding import store_as
 from .version import VERSION
+
+# Only a program that uses these names pays for the node, and for typed state.
+lazy from .core.member import DataPlane, Event
+lazy from .core.metadata.members import ClusterMember
+lazy from .core.metadata.view import ClusterView
+lazy from .node import Node, Session
+lazy from .runtime.pubsub import Message
+lazy from .typed.api import (
+    Change,
+    FailedJob,
+    Index,
+    Job,
+    LargeDict,
+    Lease,
+    SharedCounter,
+    SharedDict,
+    SharedQueue,
+    SharedSet,
+    State,
+    Transaction,
+    TransactionDict,
+    TransactionQueue,
+    command,
+    store_as,
+)
 
 if TYPE_CHECKING:
     from . import metrics as metrics
@@ -72,6 +82,8 @@ else:
 
 
 __version__ = VERSION
+
+process_hooks.register()
 
 # The modules are named after their implementation. This makes `import raftfast.wire` find the one that is in use.
 sys.modules[f"{__name__}.nodesconf"] = nodesconf

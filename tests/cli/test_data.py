@@ -389,7 +389,7 @@ def test_each_failed_request_names_its_error(node, cli, monkeypatch, error) -> N
 
     for method in ("_get", "_failed_jobs", "_end_failures", "_read"):
         monkeypatch.setattr(AdminRequests, method, fail)
-    monkeypatch.setattr("raftfast.typed.shared.Machine.confirm_program", fail)
+    monkeypatch.setattr("raftfast.typed.shared.TypedMachine.confirm_program", fail)
     for words in ("get users ann", "jobs retry mail all", "agree", "backup --out monday"):
         assert "no luck" in cli(*words.split(), code=1)
 

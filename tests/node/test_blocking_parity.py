@@ -11,12 +11,14 @@ import pytest
 
 import raftfast
 from raftfast import blocking
+from raftfast.blocking import containers, wrappers
 from raftfast.node import ValkeyCluster
 from raftfast.node.settings.arguments import NodeOptions
 from raftfast.typed.containers.locks import Lock
 
-ORIGINALS: dict[str, type] = {**vars(raftfast), "Lock": Lock, "ValkeyCluster": ValkeyCluster}
-WRAPPED = sorted(kind.__name__ for kind in blocking._Wrapper.__subclasses__() if kind.__module__ == blocking.__name__)
+ORIGINALS: dict[str, type] = {**dict(inspect.getmembers(raftfast)), "Lock": Lock, "ValkeyCluster": ValkeyCluster}
+MODULES = (blocking.node.__name__, containers.__name__)
+WRAPPED = sorted(kind.__name__ for kind in wrappers.Wrapper.__subclasses__() if kind.__module__ in MODULES)
 
 INTERNAL = {
     "Job": {"finish", "renew"},

@@ -169,8 +169,8 @@ asyncio.run(main())
 
 def test_program_goes_on_if_the_close_of_its_failed_node_takes_long(tmp_path: Path) -> None:
     script = """
-from raftfast.typed.shared import Machine
-Machine.hand_back_jobs = lambda *_: skip(60)
+from raftfast.typed.shared import TypedMachine
+TypedMachine.hand_back_jobs = lambda *_: skip(60)
 async def main():
     node = raftfast.Node(FOLDER)
     await node.start()

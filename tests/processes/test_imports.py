@@ -1,6 +1,7 @@
 """A program loads only the parts of raftfast that it uses, and a running node imports nothing."""
 
 import json
+import pkgutil
 import subprocess
 import sys
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 from real_cluster import PATIENCE
 
+from raftfast import typed
 from raftfast.cli.node_process import unused_ports
 
 pytestmark = pytest.mark.usefixtures("cached_bytecode")
@@ -32,8 +34,79 @@ def output_of(folder: Path, *arguments: str) -> list[str]:
 )
 def test_running_nodes_import_nothing(tmp_path: Path, kind: str, lazy: str) -> None:
     program = str(Path(__file__).with_name("busy_nodes.py"))
-    *_, late = output_of(tmp_path, "-X", f"lazy_imports={lazy}", program, kind, *map(str, unused_ports(3)))
+    *_, loaded, late = output_of(tmp_path, "-X", f"lazy_imports={lazy}", program, kind, *map(str, unused_ports(3)))
     assert json.loads(late) == []
+    assert any(name.startswith("raftfast.typed") for name in json.loads(loaded)) == ("typed" in kind)
+
+
+def loaded_by(program: str, folder: Path) -> set[str]:
+    """Returns the modules of raftfast that a program loads, without the name of the package."""
+    (line,) = output_of(folder, "-c", f"{program}\nimport sys\nprint(*sys.modules)")
+    return {name.removeprefix("raftfast.") for name in line.split() if name.startswith("raftfast.")}
+
+
+@pytest.mark.parametrize(
+    ("program", "unused"),
+    [
+        (
+            "import raftfast.nodesconf, raftfast.wire; raftfast.RaftLog(), raftfast.Config(), raftfast.RaftError",
+            {"node", "runtime", "core", "typed"},
+        ),
+        ("import raftfast.cli", {"node", "runtime", "core", "typed"}),
+        ("import raftfast.metrics, raftfast.valkey.server, raftfast.valkey.store", {"typed"}),
+    ],
+)
+def test_program_loads_no_part_that_it_does_not_use(tmp_path: Path, program: str, unused: set[str]) -> None:
+    assert loaded_by(program, tmp_path) & unused == set()
+
+
+def test_first_use_of_a_typed_name_loads_all_of_typed_state(tmp_path: Path) -> None:
+    found = {each.name.removeprefix("raftfast.") for each in pkgutil.walk_packages(typed.__path__, "raftfast.typed.")}
+    missing = found - loaded_by("from raftfast import store_as", tmp_path)
+    assert len(found) > 100
+    assert {name for name in missing if not name.endswith(("_c", "_py"))} == {"typed.locks"}  # a path for users
+
+
+def test_lazy_names_are_ordinary_names(tmp_path: Path) -> None:
+    program = """
+import inspect, pydoc, types
+import raftfast.blocking
+
+for module in raftfast, raftfast.blocking:
+    assert set(module.__all__) <= set(dir(module))
+    assert "class SharedQueue" in pydoc.plaintext.docmodule(module)
+    names = {}
+    exec(f"from {module.__name__} import *", names)
+    members = dict(inspect.getmembers(module))
+    assert all(names[name] is members[name] for name in module.__all__)
+    assert types.LazyImportType not in map(type, members.values())
+"""
+    output_of(tmp_path, "-c", program)
+
+
+def test_hooks_of_a_program_keep_their_order_although_the_node_is_loaded_later(tmp_path: Path) -> None:
+    program = """
+import atexit, os, raftfast
+
+def in_child():
+    try:
+        node.counter("visits").value
+    except raftfast.NodeClosed as error:
+        print("forked from" in str(error), flush=True)
+    os._exit(0)
+
+atexit.register(print, "handler", flush=True)
+os.register_at_fork(after_in_child=in_child)
+
+from raftfast import blocking
+from raftfast.node.process import exiting
+
+with blocking.Node("data") as node:
+    os.waitpid(os.fork(), 0)
+exiting._must_fail = True
+exiting._exit_code = int
+"""
+    assert output_of(tmp_path, "-c", program) == ["True", "handler"]
 
 
 def test_worker_outlasts_a_time_without_file_descriptors(tmp_path: Path) -> None:

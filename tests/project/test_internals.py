@@ -46,4 +46,4 @@ def test_each_listed_place_exists() -> None:
 
 @pytest.mark.parametrize("line", ["sys._getframe(1)", "from opcode import opmap", "sys.getrefcount(row)"])
 def test_new_use_is_found(line: str) -> None:
-    assert list(unlisted({"node/node.py": line, "blocking.py": line})) == ["node/node.py"]
+    assert list(unlisted({"node/node.py": line, "blocking/containers.py": line})) == ["node/node.py"]

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from raftfast.runtime import libraries
 from raftfast.runtime.engine import Engine
 from raftfast.runtime.tasks import running_loop
-from raftfast.typed.shared import Machine
 
+from .machine import Machine
 from .process import exiting
 
 

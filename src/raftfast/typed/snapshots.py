@@ -6,6 +6,7 @@ from itertools import chain, islice
 
 from raftfast.errors import SnapshotError
 from raftfast.machine_calls import LiveSnapshot, Pieces, take_snapshot
+from raftfast.runtime import stale
 from raftfast.statemachine import Replacement
 
 from .containers.tables.tables import Tables, freed_on_error
@@ -21,7 +22,6 @@ from .sizes import (
     SizeWatch,
 )
 from .snapshot_layout import split_snapshot, with_size
-from .state import stale
 from .state.plan import ClusterSchema
 from .state.replacement import NewAttributes, NewFields
 from .state.state import State

@@ -466,7 +466,7 @@ async def test_expired_key_is_hidden_and_removed_by_a_log_entry(monkeypatch):
     """A local read can't remove a key. If it finds an expired one, it goes through the log."""
     now = [1_000_000]
     monkeypatch.setattr("raftfast.valkey.store.KeyValueStore.wall_clock", lambda _: now[0])
-    monkeypatch.setattr("raftfast.typed.containers.tables.expiry._PAUSE", 1000)
+    monkeypatch.setattr("raftfast.runtime.expired_keys._PAUSE", 1000)
     async with open_site() as site:
         raw = await site.connect()
         await raw.ask(b"SET a 1 PX 500\r\nSET b 2\r\nGET a\r\nPTTL a\r\n", b"+OK\r\n+OK\r\n$1\r\n1\r\n:500\r\n")
@@ -489,7 +489,7 @@ async def test_only_the_leader_removes_expired_keys_that_nobody_reads(leads, mon
         return look(self, now, most)
 
     monkeypatch.setattr(KeyValueStore, "over", over)
-    monkeypatch.setattr("raftfast.typed.containers.tables.expiry._PAUSE", 0.001)
+    monkeypatch.setattr("raftfast.runtime.expired_keys._PAUSE", 0.001)
     async with open_site() as site:
         site.node.status_changes = {"leader_id": site.node.node_id if leads else "b" * 40}
         raw = await site.connect()

@@ -1,7 +1,6 @@
 """Ends a process with exit code 1 if it would otherwise run on without its node, so that a supervisor restarts it."""
 
 import asyncio
-import atexit
 import logging
 import multiprocessing
 import os
@@ -9,6 +8,8 @@ import signal
 import sys
 import threading
 from contextlib import suppress
+
+from raftfast.process_hooks import AT_EXIT, IN_FORKED_CHILD
 
 from . import signals
 
@@ -98,7 +99,6 @@ def _fail_within(seconds: float) -> None:
         _exit_if_failed()
 
 
-@atexit.register
 def _exit_if_failed() -> None:
     """Ends the process after all later exit handlers have run: an exit handler can't set the exit code."""
     if _must_fail:
@@ -115,4 +115,5 @@ def _in_child() -> None:
     _main_loop = None
 
 
-os.register_at_fork(after_in_child=_in_child)
+AT_EXIT.append(_exit_if_failed)
+IN_FORKED_CHILD.append(_in_child)

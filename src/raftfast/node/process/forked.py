@@ -16,6 +16,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Protocol
 
+from raftfast.process_hooks import IN_FORKED_CHILD
+
 REFUSAL = (
     "this process was forked from the member's process, as with gunicorn's --preload: "
     'only that one can use the node, unless it has mode="auto"'
@@ -115,4 +117,4 @@ def _detach(*, has_hooks: bool) -> None:
     os.close(nowhere)
 
 
-os.register_at_fork(after_in_child=_after_fork)
+IN_FORKED_CHILD.append(_after_fork)

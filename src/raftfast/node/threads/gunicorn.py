@@ -50,7 +50,7 @@ def _refuse_green_fork(node: Hosted) -> None:
 
 def _on_fork_in_master(node: Hosted, max_requests: int) -> None:
     """Ends the background work of gunicorn's master, which a program that starts gunicorn itself has begun."""
-    has_work = node.thread.running and node.run().has_background_work
+    has_work = node.thread.running and node.run().tasks.has_work
     if node.mode != "member":
         node.thread.call_soon(node.run().leave_work_to_children)
         if has_work and max_requests:

@@ -22,7 +22,6 @@ import sys
 import threading
 import time
 from contextlib import suppress
-from importlib import import_module
 
 from raftfast.errors import RaftError
 from raftfast.runtime.tasks import start_task
@@ -89,7 +88,7 @@ class _Dropped:
 
     async def _store(self) -> None:
         run = self._node.run()
-        await run.stop_background_work()
+        await run.tasks.stop_work()
         self.thread.end_waits()
         await run.store_last_state(self._seconds_left)
 
@@ -164,7 +163,6 @@ def _on_end_of_main_thread() -> None:
         raise
 
 
-# Python calls these hooks in reverse order, before it joins threads. The pools register theirs when they are imported,
-# which must not be put off. So this one runs first, and ends a `get` for which a pool would wait for ever.
-import_module("concurrent.futures.thread")
+# Python calls these hooks in reverse order, before it joins threads. `process_hooks` has registered that of the pools.
+# So this one runs first, and ends a `get` for which a pool would wait for ever.
 threading._register_atexit(_on_end_of_main_thread)  # type: ignore[attr-defined]

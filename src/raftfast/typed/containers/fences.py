@@ -9,7 +9,7 @@ write of its node that is in no other block.
 
 import heapq
 from collections.abc import Awaitable, Sequence
-from contextvars import Context, ContextVar, Token, copy_context
+from contextvars import ContextVar, Token
 from functools import partial
 from threading import get_ident
 from typing import Any, Protocol
@@ -17,6 +17,7 @@ from weakref import ref
 
 from raftfast.errors import LeaseLost
 from raftfast.runtime.facts import NodeFacts
+from raftfast.runtime.lease_context import ANCHORS
 
 from .tables.conditions import LOST, Row, condition_of, unfenced
 from .tables.job_moves import JobMoves
@@ -37,8 +38,6 @@ FENCES: ContextVar[tuple[Fence, ...]] = ContextVar("raftfast.fences", default=()
 
 STRAYS: dict[Fence, object] = {}
 """The strays of all nodes, as keys. Any thread may add one."""
-
-_ANCHORS: ContextVar[tuple[_Anchor, ...]] = ContextVar("raftfast.anchors", default=())
 
 _MAX_STRAYS = 16
 """How many strays one write names, so that many open requests do not make each command large."""
@@ -83,7 +82,7 @@ class Fence:
         if may_stray:
             self._origin = get_ident()  # a token would keep the context alive
             anchor = _Anchor(self)
-            _ANCHORS.set((*[each for each in _ANCHORS.get() if each.fence.is_open()], anchor))
+            ANCHORS.set((*[each for each in ANCHORS.get() if each.fence.is_open()], anchor))
             self._anchor = ref(anchor, partial(STRAYS.__setitem__, self))
 
     def is_up(self) -> bool:
@@ -115,7 +114,7 @@ class Fence:
         if isinstance(origin, int):
             self._anchor = None
             STRAYS.pop(self, None)
-            _ANCHORS.set(tuple([each for each in _ANCHORS.get() if each.fence is not self]))
+            ANCHORS.set(tuple([each for each in ANCHORS.get() if each.fence is not self]))
             is_lost = is_lost and origin == get_ident() and self in fences
         elif is_lost:
             try:
@@ -163,17 +162,6 @@ class Fence:
             f"{'' if token else 'take the lock again, or '}run it in an empty context: "
             "asyncio.create_task(work(), context=contextvars.Context()), or contextvars.Context().run(work) in a thread"
         )
-
-
-def context_for_node() -> Context:
-    """Returns a copy of the current context, for a thread's call in the node's event loop.
-
-    The loop's timers may keep it for long, so it does not count as a context of the thread's blocks.
-    """
-    context = copy_context()
-    if _ANCHORS.get():
-        context.run(_ANCHORS.set, ())
-    return context
 
 
 def fences_for(command: bytes, facts: NodeFacts) -> Sequence[Fence]:

@@ -5,10 +5,11 @@ generation make it grow, so these are put off. The collections of the youngest o
 """
 
 import gc
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from raftfast.process_hooks import IN_FORKED_CHILD
 
 _SELDOM = 2003
 """Allows over a million new objects. It is no larger, because some of the program's own garbage waits as well."""
@@ -53,4 +54,4 @@ def _resume() -> None:
         gc.set_threshold(young, factor * _usual, full)
 
 
-os.register_at_fork(after_in_child=_resume)
+IN_FORKED_CHILD.append(_resume)

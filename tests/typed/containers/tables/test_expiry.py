@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from raftfast.errors import Dropped
-from raftfast.typed.containers.tables import expiry
+from raftfast.runtime import expired_keys
 from raftfast.typed.containers.tables.tables import Tables
 
 
@@ -150,7 +150,7 @@ def test_keys_that_expire_days_apart_are_all_removed() -> None:
 
 
 def test_only_a_leader_removes_expired_keys_and_tries_again_after_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(expiry, "_PAUSE", 0.0)
+    monkeypatch.setattr(expired_keys, "_PAUSE", 0.0)
     keys, steps = list(range(10)), list[str]()
 
     async def end(found: list[int]) -> None:
@@ -164,7 +164,7 @@ def test_only_a_leader_removes_expired_keys_and_tries_again_after_an_error(monke
         return len(steps) > 2
 
     async def main() -> None:
-        sweeping = asyncio.ensure_future(expiry.sweep(lambda: keys[:5], leads, end, lambda key: 1))
+        sweeping = asyncio.ensure_future(expired_keys.sweep(lambda: keys[:5], leads, end, lambda key: 1))
         while keys:
             await asyncio.sleep(0)
         sweeping.cancel()

@@ -10,14 +10,22 @@ from inspect import getattr_static, isfunction
 from mmap import mmap
 from typing import Any
 
-from raftfast.runtime.command_context import IS_UPDATING_STATE
-from raftfast.typed.values.adapters import Unregistered
+from .command_context import IS_UPDATING_STATE
 
 _RESTORING_THREADS = ("raftfast-state", "raftfast-disk")
 _HOOKS = ("compared_state", "makes_room", "snapshot_bytes")
 """Methods of a state that the node calls at any time. They may read the copy."""
 
 _ORIGINAL = "__raftfast_original__"
+
+
+class Unregistered:
+    """A first base class, which hides a subclass from the `__init_subclass__` of the others: that may register it."""
+
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        pass
 
 
 class Gate:
