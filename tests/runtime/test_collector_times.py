@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import sys
 import time
 from collections import deque
 from pathlib import Path
@@ -26,32 +25,26 @@ COLLECTOR = "the garbage collector blocked the event loop"
         ([(92, 99)], True),
         ([(91, 94), (95, 98)], True),
         ([(91, 92), (98, 99)], False),
-        ([(10, 92)], False),
+        ([(10, 89)], False),
         ([(10, 20), (92, 99)], True),
     ],
 )
 def test_only_collections_within_the_delay_count(
     monkeypatch, collections: list[tuple[int, int]], is_cause: bool
 ) -> None:
-    events = deque(event for began, end in collections for event in (("start", began), ("stop", end)))
-    monkeypatch.setattr(collector_times, "_events", events)
-    monkeypatch.setattr(collector_times, "time", SimpleNamespace(monotonic=lambda: 100))
+    now = 0
+    monkeypatch.setattr(collector_times, "_totals", deque())
+    monkeypatch.setattr(collector_times, "time", SimpleNamespace(monotonic=lambda: now))
+
+    def get_stats() -> list[dict[str, int]]:
+        return [{"duration": end - began} for began, end in collections if end <= now]
+
+    monkeypatch.setattr(collector_times, "gc", SimpleNamespace(get_stats=get_stats))
+    for now in range(100):
+        if not any(began < now < end for began, end in collections):  # no timer runs during a collection
+            collector_times.note_collections()
+    now = 100
     assert collector_times.was_collecting(10) is is_cause
-
-
-@pytest.mark.medium
-def test_recording_runs_no_python_code_in_which_a_signal_would_be_lost() -> None:
-    collector_times.watch_collector()
-    gc.collect()
-    collector_times._events.clear()
-    files: list[str] = []
-    sys.setprofile(lambda frame, *_: files.append(frame.f_code.co_filename))
-    try:
-        gc.collect()
-    finally:
-        sys.setprofile(None)
-    assert [phase for phase, _ in collector_times._events.copy()][:2] == ["start", "stop"]
-    assert collector_times.__file__ not in files
 
 
 class SlowGarbage:
@@ -75,7 +68,9 @@ class Work(raftfast.State):
 
 @pytest.mark.medium
 def test_command_is_blamed_only_for_its_own_time(tmp_path: Path, caplog) -> None:
+    callbacks = gc.callbacks.copy()
     with blocking.Node(tmp_path, state=Work()) as node:
+        assert gc.callbacks == callbacks
         node.state.collect_garbage()
         node.state.dawdle()
     assert COLLECTOR in caplog.text

@@ -1,30 +1,26 @@
-"""Records when Python's garbage collector runs, so that no command or disk is blamed for its pauses."""
+"""Tells when Python's garbage collector has run, so that no command or disk is blamed for its pauses."""
 
 import gc
 import time
 from collections import deque
-from functools import cache, partial
-from itertools import pairwise, repeat
 
-_events: deque[tuple[str, float]] = deque(maxlen=2048)
-
-
-def _recorder(phase: str) -> property:
-    """Returns a property that appends `phase` and the time to `_events` whenever it is read."""
-    return property(partial(next, map(_events.append, zip(repeat(phase), iter(time.monotonic, None)))))
+_totals: deque[tuple[float, float]] = deque(maxlen=2048)
+"""Recent times, oldest first, each with the seconds of all collections until then."""
 
 
-@cache
-def watch_collector() -> None:
-    """Begins to record, for the rest of the process."""
-    # The callback consists of built-ins. A Python function would run the handler of a signal that arrives during a
-    # collection, and the collector would drop its KeyboardInterrupt or SystemExit.
-    phases = type("Phases", (), {"start": _recorder("start"), "stop": _recorder("stop")})
-    gc.callbacks.append(partial(getattr, phases()))
+def note_collections() -> float:
+    """Notes the seconds of all collections so far, and returns them. Call it at each timer."""
+    total: float = sum(each["duration"] for each in gc.get_stats())
+    _totals.append((time.monotonic(), total))
+    return total
 
 
 def was_collecting(seconds: float) -> bool:
-    """Returns whether collections, in any thread, took more than half of the last `seconds`."""
+    """Returns whether collections, in any thread, took more than half of the last `seconds`.
+
+    It counts from the last note before that span, and so may include a collection that ended just before it.
+    """
     since = time.monotonic() - seconds
-    spans = (end - max(began, since) for (phase, began), (_, end) in pairwise(_events.copy()) if phase == "start")
-    return sum(span for span in spans if span > 0) > seconds / 2
+    total = note_collections()  # so the next command of the same turn is not excused by these collections
+    before = next((earlier for at, earlier in reversed(_totals.copy()) if at <= since), total)
+    return total - before > seconds / 2
