@@ -759,7 +759,7 @@ class Unrelated:
         (["item", ["a"], 0, {"list": ["x"], "class": f"{__name__}:Trap", "attributes": {"x": 1}}], True),
         (["class", ["a"], {"class": f"{__name__}:Finalized"}], False),
         (["class", ["a"], {"class": "antigravity:List"}], False),
-        (["item", ["a"], 0, {"record": f"{__name__}:Unrelated", "fields": {}}], False),
+        (["item", ["a"], 0, {"record": f"{__name__}:Unrelated", "fields": {}}], True),
         (["item", ["a"], 0, {"type": f"{__name__}:Unrelated", "text": {}}], False),
         (["item", ["a"], 0, {"type": "string:Template", "text": "1"}], False),
         (["attribute", ["status"], "_value_", "forged"], False),

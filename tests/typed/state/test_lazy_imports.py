@@ -12,6 +12,7 @@ import pytest
 
 from raftfast.typed.command_code import CommandCode
 from raftfast.typed.router import Router
+from raftfast.version import since
 
 FILES = {
     "__init__": "",
@@ -115,7 +116,7 @@ def test_constant_is_copied_by_an_assignment(runs) -> None:
 )
 def test_subclass_is_there_after_a_restart(runs, top: str, body: str) -> None:
     state, _ = runs.start(top, body)
-    state._inner.schema.set_level(6, vars(state), 0)
+    state._inner.schema.set_level(since.LATEST_VALUES, vars(state), 0)
     state.apply(1, b"buy []")
     snapshot = state.snapshot()
     state.rows.clear()

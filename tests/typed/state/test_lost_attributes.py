@@ -16,12 +16,13 @@ from raftfast.typed.containers.texts import values_of
 from updated_members import Members
 
 HEAD = """
-import array, bisect, collections, contextlib, functools, heapq, io, itertools, logging, random, threading, time
+import array, bisect, collections, contextlib, enum, functools, heapq, io, itertools, logging, random, threading, time
 from dataclasses import dataclass, field
 from typing import ClassVar
 import attrs, msgspec, pydantic, raftfast
 
 REGISTRY = []
+Status = enum.Enum("Status", "NEW PAID")
 
 class Stats:
     def __init__(self):
@@ -93,6 +94,12 @@ def row(first: str, *statements: str) -> str:
 LOSSES = [
     row("self._x = 0", "self._x += 1"),
     row("self._x = False", "self._x = not self._x"),
+    row("self._x = False", "self._x = True"),
+    row("self._x = 0", "if self._x == 0:", "    self._x = -1"),
+    row("self._x = False", "if n:", "    self._x = True", "else:", "    self._x = False"),
+    row("self._x = False", "if self._x:", "    return", "self.start += len(self.items)", "self._x = True"),
+    row("self._x = Status.NEW", "if self._x is not Status.NEW:", "    raise ValueError", "self._x = Status.PAID"),
+    "PAID = 'paid'\n" + row("self._x = 'new'", "if self._x == 'new':", "    self._x = self.PAID"),
     row("self._x = self.start", "self._x += n"),
     row("self._x = self.start", "self.items.append(n)", "self._x += n"),
     row("self._x = 0", "self.items.append(n)", "self._x += n"),
@@ -145,6 +152,18 @@ LOSSES = [
 
 SOUND = [
     row("self.x = 0", "self.x += n"),
+    row("self.x = False", "self.x = True"),
+    "def __iter__(self):\n    self._x = 0\n    return self\ndef __next__(self):\n    self._x += 1",
+    "_x = False\ndef step(self):\n    self._x = False",
+    row("self._x = False", "if self._x:", "    return", "self._x = True", "self.items.sort()", "self._x = False"),
+    row("self._x = None", "if self._x is None:", "    self._x = REGISTRY"),
+    row("self._x = None", "if self._x is None:", "    lock = threading.Lock()", "    self._x = lock"),
+    row("self._x = False", "if self._x:", "    return", "self._sorted = sorted(self.items)", "self._x = True"),
+    row("self._x = False", "if not self._x:", "    self._fill()", "    self._x = True")
+    + "def _fill(self):\n    self._sum = sum(self.items)",
+    row("self._x = True", "if self._x:", "    self._sum, self._x = sum(self.items), False", "return self._sum")
+    + "def add(self, n):\n    self.items.append(n)\n    self._x = True",
+    row("self._x = bool(self.items)", "self.items.append(n)", "self._x = True"),
     row("self.x = []", "self.x.append(n)"),
     row("self.x = Tally()", "self.x.mark()"),
     row("self._x = None", "self.items.append(n)", "self._x = None"),

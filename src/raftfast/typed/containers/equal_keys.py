@@ -14,7 +14,7 @@ from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from pathlib import PureWindowsPath
 from typing import Any
 
-from raftfast.typed.values.builtin_types import SHAPES
+from raftfast.typed.values.builtin_types import HOOKS, SHAPES
 from raftfast.typed.values.encoding import parsed
 from raftfast.typed.values.inner_shapes import shapes_inside
 from raftfast.typed.values.records import RecordShape
@@ -133,7 +133,7 @@ def _key(shape: Shape, stored: Any) -> str:
             return _object(sorted(fields) if shape.adapter.is_dict else fields)
         case ConvertedShape(head="deque"), [_, items]:
             return _key(shape.inner, [None, items])
-        case ConvertedShape(), _ if shape.kind is Counter:
+        case ConvertedShape(), _ if shape.kind is Counter or (shape.kind is frozendict and frozendict not in HOOKS):
             return _key(shape.inner, stored)
     return _dumped(stored)  # also for `store_as`, whose class may tell equal encodings apart
 

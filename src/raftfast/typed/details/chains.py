@@ -16,7 +16,7 @@ from raftfast.typed.values.walk_kinds import SCALARS, Path
 from .classes import Classes
 from .describing import MAX_NESTING, NO_DATA, Describer, Undescribable
 
-_CONTAINERS = (dict, list, tuple, set, frozenset, deque)
+_CONTAINERS = (dict, frozendict, list, tuple, set, frozenset, deque)
 
 _LEAST_DEPTH = 40
 """With no more depth left, a value follows later."""
@@ -106,7 +106,7 @@ class ChainDescriber(Describer):
         """A container of scalars stays in its place, where a release that deletes the field looks for its default."""
         if self._classes.record_of(type(value)) is not None:
             return True
-        parts = (*value, *value.values()) if isinstance(value, dict) else value
+        parts = (*value, *value.values()) if isinstance(value, dict | frozendict) else value
         return isinstance(value, _CONTAINERS) and not SCALARS.issuperset(map(type, parts))
 
     def _add_attributes(self, description: dict[str, Any], value: Any, attributes: dict[str, Any], depth: int) -> None:

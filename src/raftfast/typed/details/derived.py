@@ -8,6 +8,7 @@ from raftfast.typed.values.hints import MAX_STORED_DEPTH
 from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.shapes import ABSENT, Refused
 from raftfast.typed.values.walk_kinds import SCALARS, Path, is_same
+from raftfast.version import since
 
 from .chains import ChainDescriber
 from .classes import Classes
@@ -26,9 +27,12 @@ class Constant(NamedTuple):
 class Derived:
     """Compares the attributes of values with those of their copies."""
 
-    def __init__(self, classes: Classes, constants: dict[int, Any], keeps_chains: Callable[[], bool] = bool) -> None:
-        """`keeps_chains` returns whether an attribute that leads to a long chain of records counts as data."""
-        self._keeps_chains = keeps_chains
+    def __init__(self, classes: Classes, constants: dict[int, Any], level: Callable[[], int] | None = None) -> None:
+        """`level` returns that of the running command, if the values are those of a `LargeDict`.
+
+        Only there, an attribute that leads to a long chain of records counts as data.
+        """
+        self._level = level
         self.classes = classes
         self._constants = constants
 
@@ -40,11 +44,13 @@ class Derived:
 
     def of(self, found: walk.Walk, places: dict[int, Path], *, step: int = 1) -> Attributes:
         """Returns the attributes that a walk has found."""
-        describer = Describer(self.classes, places, step=step)
+        classes = self.classes if self._level is None else self.classes.at(self._level())
+        keeps_chains = self._level is not None and self._level() >= since.LINKED_RECORDS
+        describer = Describer(classes, places, step=step)
         attributes = {}
         for path, name, value, _ in found.attributes:
-            if (description := self.described(describer, value)) is NO_DATA and self._keeps_chains():
-                description = ChainDescriber(self.classes, places, step=step).attribute(value)
+            if (description := self.described(describer, value)) is NO_DATA and keeps_chains:
+                description = ChainDescriber(classes, places, step=step).attribute(value)
             attributes[path, name] = description
         return attributes
 

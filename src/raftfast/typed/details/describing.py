@@ -11,19 +11,21 @@ from types import FunctionType
 from typing import Any, NamedTuple, cast
 
 from raftfast.typed.values import walk
+from raftfast.typed.values.builtin_types import HOOKS
 from raftfast.typed.values.encoding import form_of
 from raftfast.typed.values.library_types import SECRET
 from raftfast.typed.values.losses import other_attributes
 from raftfast.typed.values.records import RecordShape
 from raftfast.typed.values.shapes import ABSENT, DictLike, parsed, shown
 from raftfast.typed.values.singles import is_plain_value
+from raftfast.typed.values.undeclared import code_of
 from raftfast.typed.values.walk_kinds import SCALARS, Path
 
 from .classes import Classes, can_make, name_of
 from .outlines import attributes_function, outline_of, part_of, possible
 
 BASES: dict[str, Any] = {
-    each.__name__: each for each in (dict, list, tuple, set, frozenset, deque, str, int, float, bytes)
+    each.__name__: each for each in (dict, frozendict, list, tuple, set, frozenset, deque, str, int, float, bytes)
 }
 """The built-in classes whose subclasses are kept."""
 
@@ -71,6 +73,8 @@ class _Place(NamedTuple):
     parts: dict[str, walk.Outline | None]
     omitted: list[str]
     has_secret: bool
+    skips_code: bool
+    """Whether a restore does not run its `__post_init__` or the like, because no hint leads to the class."""
 
 
 class Describer:
@@ -170,6 +174,8 @@ class Describer:
         return description
 
     def _is_single(self, kind: type) -> bool:
+        if kind is frozendict:
+            return kind in HOOKS
         return kind not in (OrderedDict, Counter) and self._classes.is_single(kind)
 
     def _place(self, kind: type, outline: walk.Outline | None) -> _Place | None:
@@ -193,6 +199,7 @@ class Describer:
             dict.fromkeys(shape.fields) | parts,
             [name for name in shape.fields if self._classes.is_omitted(kind, name)],
             any(map(self._secrets.__getitem__, parts.values())),
+            shape.adapter.derive is not None and not self._classes.is_hinted(kind),
         )
 
     @staticmethod
@@ -218,7 +225,9 @@ class Describer:
             raise Undescribable(f"holds a {shown(type(value).__name__)} that can't be stored") from None
 
     def _record(self, description: dict[str, Any], value: Any, place: _Place, depth: int) -> None:
-        kind, is_hinted, is_plain, values, attributes_of, parts, omitted, has_secret = place
+        kind, is_hinted, is_plain, values, attributes_of, parts, omitted, has_secret, skips_code = place
+        if skips_code:
+            self._check_without_code(value, frozenset(parts))
         attributes = attributes_of(value)
         if attributes or not is_plain:
             self._seen[id(value)] = value, description
@@ -236,6 +245,21 @@ class Describer:
         if is_hinted:
             description["is_hinted"] = True
 
+    def _check_without_code(self, record: Any, fields: frozenset[str]) -> None:
+        """Raises Undescribable if the constructor of a record has set an attribute that no description has."""
+        code = code_of(cast(Hashable, type(record)), fields)
+        for name, item in other_attributes(record, fields).items():
+            kind = type(item)
+            is_data = (
+                kind in SCALARS
+                or base_of(item)
+                or isinstance(item, Enum)
+                or self._classes.is_single(kind)
+                or self._classes.record_of(kind)
+            )
+            if code.has_first_value(name) and (name[0] == "_" or not is_data):
+                raise Undescribable(f"holds a {shown(type(record).__name__)}, whose class no hint names")
+
     def _add_attributes(self, description: dict[str, Any], value: Any, attributes: dict[str, Any], depth: int) -> None:
         for name, item in attributes.items():
             count = len(self._seen)
@@ -248,11 +272,13 @@ class Describer:
         base = dict if isinstance(value, DictLike) else base_of(value)
         if base is None:
             raise Undescribable(f"holds a value of the class {shown(type(value).__name__)}, which is not supported")
+        if base is frozendict and not self._classes.are_whole:
+            raise Undescribable("holds a frozendict, which needs level 7: upgrade all members, and remove max_level")
         if base in (dict, list, set, deque):
             self._seen[id(value)] = value, description
-        if base is dict:
+        if base in (dict, frozendict):
             key_hint = part_of(outline, value, None, is_key=True)
-            items = description["dict"] = []
+            items = description[base.__name__] = []
             for key, item in list(value.items()):
                 items.append(self.described(key, key_hint, depth))
                 items.append(self.described(item, part_of(outline, value, key), depth))

@@ -68,7 +68,8 @@ class Linker:
         if not self.waits:
             return fill(parts)
         is_hashed = not SCALARS.issuperset(map(type, parts[:keys]))
-        if not (is_hashed or Pending in map(type, parts)):
+        keeps_hash = value is None and not SCALARS.issuperset(map(type, parts))  # as a tuple does
+        if not (is_hashed or keeps_hash or Pending in map(type, parts)):
             value = fill(parts)
             self._pending[id(value)] = Pending(value, None, parts)
             return value
@@ -129,7 +130,26 @@ class Linker:
 
 
 def _settle(values: list[Pending]) -> bool:
-    """Fills values until none changes. Returns whether any has."""
+    """Fills values until none changes. Returns whether any has, apart from being made again.
+
+    A tuple or a `frozendict` keeps its first hash, although its parts may have been incomplete then. So those are made
+    again until the hashes of all keys stay.
+    """
+    has_changed = _update(values)
+    keyed = [each for each in values if each.keys]
+    fixed = [each for each in values if isinstance(each.value, tuple | frozendict)]
+    for _ in range(_MAX_REHASHES if keyed and fixed else 0):
+        hashes = [each.hashes for each in keyed]
+        for each in fixed:
+            each.versions = None
+        _update(values)
+        if hashes == [each.hashes for each in keyed]:
+            break
+        has_changed = True
+    return has_changed
+
+
+def _update(values: list[Pending]) -> bool:
     has_changed = False
     while sum(map(Pending.update, values)):
         has_changed = True

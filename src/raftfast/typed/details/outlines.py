@@ -31,6 +31,7 @@ from raftfast.typed.values.shapes import (
 from raftfast.typed.values.singles import (
     has_other_room,
     is_plain_value,
+    is_single,
     looks_mutable,
     names_of_class,
     other_slots,
@@ -101,6 +102,11 @@ class _Builder:
                 self._fill_dict(outline, shape)
             case ConvertedShape(inner=DictShape() as inner) if cls in (OrderedDict, Counter) and cls not in HOOKS:
                 self._fill_dict(outline, inner)
+            case ConvertedShape(inner=DictShape() as inner) if cls is frozendict and cls not in HOOKS:
+                self._fill_dict(outline, inner)
+                # A walk does not ask whether the parts of a dict are mutable.
+                outline.is_mutable = not (is_single(inner.key) and is_single(inner.item))
+                return
             case RecordShape():
                 self._fill_record(outline, shape)
             case _:

@@ -11,7 +11,7 @@ from raftfast.typed.values.records import RecordShape
 def with_parts(
     value: Any, record: RecordShape | None, new: dict[Any, Any], put: Callable[[Any, Any, Any], object] = setitem
 ) -> Any:
-    """Returns a value with `new` parts, by their field, index or key. That is another object only for a tuple.
+    """Returns a value with `new` parts, by their field, index or key. An immutable container becomes another object.
 
     `record` is the value's shape if it is a record. `put` sets an item of any other mutable value.
     """
@@ -19,6 +19,8 @@ def with_parts(
         return record.adapter.fill(value, record.adapter.values(value) | new)
     if isinstance(value, tuple):
         return tuple.__new__(type(value), starmap(new.get, enumerate(value)))
+    if isinstance(value, frozendict):
+        return frozendict.__new__(type(value), dict(frozendict.items(value)) | new)
     for step, part in new.items():
         put(value, step, part)
     return value

@@ -29,7 +29,7 @@ from .record_code import RecordCode
 _ORDER = {"value": 0, "class": 0, "same": 1}
 """These kinds replace objects, so they come before all that refer to objects."""
 
-_CONTAINERS = (dict, list, tuple, set, frozenset, deque)
+_CONTAINERS = (dict, frozendict, list, tuple, set, frozenset, deque)
 
 
 class DetailReader:
@@ -103,7 +103,7 @@ class DetailReader:
                 self._attributes.append((value, *data, ABSENT))
         elif kind == "keys":
             outline = self._outline_at(path)
-            hint = part_of(outline, value, None, is_key=isinstance(value, dict | DictLike))
+            hint = part_of(outline, value, None, is_key=isinstance(value, dict | frozendict | DictLike))
             self._replace_keys(path, value, [self._whole(each, hint) for each in data[0]])
         elif kind not in _ORDER:
             raise Malformed("has a detail of an unknown kind")
@@ -119,6 +119,14 @@ class DetailReader:
     def _later_places(self) -> set[str]:
         """The paths at which a shared value comes again."""
         return {repr(path) for _, path, _ in self._sharing}
+
+    @cached_property
+    def _places_by_first(self) -> dict[str, list[Any]]:
+        """Has those paths by the first place of their value."""
+        places = defaultdict(list)
+        for _, path, first in self._sharing:
+            places[repr(first)].append(path)
+        return places
 
     def _add(self, kind: str, name: str, *data: Any) -> None:
         outline = self._outlines.get(name)
@@ -190,6 +198,10 @@ class DetailReader:
             set.update(value, keys)
         elif isinstance(value, frozenset):
             value = frozenset.__new__(type(value), keys)
+        elif isinstance(value, frozendict):
+            value = frozendict(zip(keys, value.values(), strict=True))
+            for later in self._places_by_first.get(repr(path), ()):
+                self._put(self._fields, later, value)
         else:  # this program has deleted the field, or has made it a `LargeDict`, whose keys have their hint's class
             return
         self._put(self._fields, path, value)
@@ -219,6 +231,8 @@ class DetailReader:
             return value[self._key(value, step)]  # type: ignore[index]
         if isinstance(value, dict):
             return dict.get(value, self._key(value, step), ABSENT)
+        if type(value) is frozendict:
+            return value.get(self._key(value, step), ABSENT)
         if value is ABSENT:
             return ABSENT
         if (base := base_of(value)) not in (list, tuple, deque):
@@ -240,7 +254,7 @@ class DetailReader:
         return self._keys[id(items)][1][step[0]]
 
     def _put(self, value: Any, path: list[Any], new: Any) -> Any:
-        """Returns the value with `new` at a path in it. That is another object only if the value is a tuple."""
+        """Returns the value with `new` at a path in it. An immutable container becomes another object."""
         step, *rest = path
         record = self._record_at(value, step)
         if record is not None and record.adapter.derive is not None:
@@ -252,7 +266,7 @@ class DetailReader:
             part = self._part(value, step)
             if (new := self._put(part, rest, new)) is part:
                 return value
-        is_keyed = record is None and isinstance(value, DictLike | dict)
+        is_keyed = record is None and isinstance(value, DictLike | dict | frozendict)
         return with_parts(value, record, {self._key(value, step) if is_keyed else step: new}, _put_item)
 
     # ------------------------------------------------------------------ attributes
@@ -435,7 +449,7 @@ class DetailReader:
                 shape.skip(name, _as_text(each))
         parts = [values[name] if name in values else each.missing() for name, each in shape.fields.items()]
         record = self._linker.filled(empty, partial(_with_fields, shape, empty), parts)
-        if shape.adapter.derive is not None:
+        if shape.adapter.derive is not None and self._classes.is_hinted(kind):
             self._underived.add(id(record)) if self._linker.waits else self._code.run(record)
         return self._closed(description, record)
 
@@ -449,9 +463,9 @@ class DetailReader:
             if type(plain := self._built(stored)) is not base:
                 raise Malformed("has a value that does not fit")
             return self._closed(description, with_content(value, base, plain))
-        empty = None if base in (tuple, frozenset) else value
+        empty = None if base in (tuple, frozenset, frozendict) else value
         self._opened(description, empty)
-        if base is dict:
+        if base in (dict, frozendict):
             keys, items = [], []
             key_hint = part_of(outline, value, None, is_key=True)
             for described_key, item in zip(stored[::2], stored[1::2], strict=True):
@@ -500,10 +514,10 @@ def _with_fields(shape: RecordShape, record: Any, parts: list[Any]) -> Any:
 
 def _with_parts(value: Any, base: Any, parts: list[Any]) -> Any:
     """Takes the keys of a dict, and then its items."""
-    if base in (tuple, frozenset):
-        return base.__new__(type(value), parts)
     half = len(parts) // 2
-    content = dict(zip(parts[:half], parts[half:], strict=True)) if base is dict else parts
+    content = dict(zip(parts[:half], parts[half:], strict=True)) if base in (dict, frozendict) else parts
+    if base in (tuple, frozenset, frozendict):
+        return base.__new__(type(value), content)
     refill(value, base, set(content) if base is set else content)
     return value
 
@@ -512,7 +526,7 @@ def _as_text(description: Any) -> Any:
     """Returns the parsed text of a usual default, so that a release may delete such a field."""
     if type(description) is not dict:
         return description
-    if "dict" in description:
-        return description["dict"] or {}
+    if "dict" in description or "frozendict" in description:
+        return description.get("dict") or description.get("frozendict") or {}
     found = [description[key] for key in ("list", "tuple", "set", "frozenset", "text", "name") if key in description]
     return found[0] if found else description

@@ -82,4 +82,6 @@ class RecordCode:
         if base in (list, set, deque):
             content = set(value) if base is set else list(value)  # a set keeps the hashes
             return partial(refill, value, base, content), list(content), False
+        if base is frozendict:
+            return lambda: value, [*frozendict.keys(value), *frozendict.values(value)], False
         return lambda: value, list(value) if base in (tuple, frozenset) else [], False

@@ -30,7 +30,7 @@ _REPEATS = 32
 _PLACES = 2
 """It also has more than so many places for each mutable object, unless immutable values alone can nest."""
 
-_FIXED = (tuple, frozenset)
+_FIXED = (tuple, frozenset, frozendict)
 _CONTAINERS = (list, dict, set, deque, *_FIXED)
 
 
@@ -139,7 +139,7 @@ def _is_container(kind: type) -> bool:
 
 
 def _inside(container: Any) -> Any:
-    return (*container, *container.values()) if isinstance(container, dict) else container
+    return (*container, *container.values()) if isinstance(container, dict | frozendict) else container
 
 
 def _nests_immutably(record: walk.Outline) -> bool:

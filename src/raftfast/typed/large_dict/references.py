@@ -8,7 +8,7 @@ from copy import copy, deepcopy
 from inspect import ismemberdescriptor
 from typing import Any
 
-CONTAINERS = (dict, list, tuple, set, frozenset, deque)
+CONTAINERS = (dict, frozendict, list, tuple, set, frozenset, deque)
 
 _MAX_UNLINKED = 30
 """So many records in a chain leave `deepcopy` enough of the stack."""

@@ -43,7 +43,8 @@ class Assignments:
     """Serves one state."""
 
     def __init__(self, plan: Plan) -> None:
-        self._plan = plan
+        self._newest = self._plan = plan
+        """The plan at the level of the running command."""
         self._is_usual = partial(walk.Walk(stops_early=True).can_assign, plan.constants.by_id)
         self._unwalked = {each for each in plan.outlines.values() if recursion_of(each) is Recursion.HIDDEN}
         self.can_assign: Callable[..., bool] = self._can_assign if self._unwalked else self._is_usual
@@ -64,6 +65,7 @@ class Assignments:
     def assigned(self, name: str, value: Any, fields: dict[str, Any], executor: dispatch.Executor) -> Any:
         """Returns the new value of a field in the command that `executor` applies. Raises Refused."""
         form, outline = self._plan.fields[name], self._plan.outlines[name]
+        self._plan = self._newest.at(executor.schema.level)
         self._keeps_details = executor.schema.level >= since.ASSIGNED_DETAILS
         is_field = any(each is value for each in fields.values())
         is_large = isinstance(value, DictLike)

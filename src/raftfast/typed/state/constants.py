@@ -8,7 +8,7 @@ from enum import Enum
 from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any
 
-from raftfast.typed.details.classes import Classes
+from raftfast.typed.details.classes import RECORD_MARKS, Classes
 from raftfast.typed.details.outlines import alternative_for, part_of
 from raftfast.typed.details.parts import with_parts
 from raftfast.typed.values import walk
@@ -18,7 +18,6 @@ from raftfast.typed.values.walk_kinds import SCALARS, Kind
 _LIBRARIES = ("raftfast", "pydantic", "pydantic_core", "sqlmodel", "sqlalchemy", "attr", "msgspec")
 
 _HOLDERS = (SimpleNamespace, MappingProxyType, frozendict, Enum)
-_RECORD_MARKS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "__pydantic_post_init__")
 """These classes and records are searched too, because a program keeps its settings in them."""
 
 
@@ -68,7 +67,7 @@ class Constants:
         base: Any = next((each for each in (list, set, deque, tuple) if issubclass(kind, each)), None)
         if base is not None:
             return value if kind is base else list(base.__iter__(value))
-        is_record = any(mark in vars(each) for each in kind.__mro__ for mark in _RECORD_MARKS)
+        is_record = any(mark in vars(each) for each in kind.__mro__ for mark in RECORD_MARKS)
         return gc.get_referents(value) if is_record or issubclass(kind, _HOLDERS) else None
 
     def replace_in(self, outline: walk.Outline, value: Any, copy: Callable[[Shape, Any], Any]) -> Any:

@@ -70,7 +70,7 @@ class Conversion:
     def _convert_with_details(self) -> None:
         """Converts the fields that have details or share an object. They replace the present ones together."""
         old = self._forms | {name: form for name, (form, _) in self._changed.items()}
-        classes = self._classes_for(old.values(), prefers_known=self._level >= since.RESET_DETAILS)
+        classes = self._classes_for(old.values(), self._level, prefers_known=self._level >= since.RESET_DETAILS)
         capture = FieldCapture(old, self._values, classes, self._level)
         try:
             texts = {name: None if (parts := capture.parts(name)) is None else list(parts) for name in sorted(old)}

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable
 from copy import copy as shallow_copy
 from enum import Enum
 from functools import cache, partial
-from itertools import starmap
 from typing import Any
 
 from raftfast.typed.details.outlines import outline_of
+from raftfast.typed.details.parts import with_parts
 from raftfast.typed.values import walk
 from raftfast.typed.values.hints import MAX_STORED_DEPTH
 from raftfast.typed.values.pieces import codec_of
@@ -81,7 +81,7 @@ class Inspection:
             if (only := outline.by_class.get(type(value))) is None:
                 return self._look_at_rivals(outline, value, way)
             outline = only
-        if outline.kind <= Kind.CLOSED or not _fits(outline, value):
+        if outline.kind <= Kind.CLOSED or not self._fits(outline, value):
             change = _checked_whole(outline, value, self._converts)
         else:
             key = id(value), outline, way
@@ -103,7 +103,7 @@ class Inspection:
         """Takes the first alternative that fits as it is, or else the first that fits."""
         changes, errors = [], []
         for each in union.parts:
-            if each.kind > Kind.CLOSED and _fits(each, value):
+            if each.kind > Kind.CLOSED and self._fits(each, value):
                 try:
                     if (change := self._look(each, value, way)) is None:
                         return None
@@ -157,21 +157,21 @@ class Inspection:
             is_alike = not is_plain_value(type(value)) or all(id(parts[step]) in self._constants for step in new)
             return outline.shape.adapter.fill(value if is_alike else shallow_copy(value), parts | new) if new else value
         if isinstance(value, tuple):
-            return tuple.__new__(type(value), starmap(new.get, enumerate(value))) if new else value
+            return with_parts(value, None, new) if new else value
         if self._converts and isinstance(value, defaultdict):
             value = dict(value)
-        for step, part in new.items():
-            value[step] = part
+        if new:
+            value = with_parts(value, None, new)
         if new_keys:
             return with_keys(value, [new_keys[key]() if key in new_keys else key for key in list(value)])
         return value
 
-
-def _fits(outline: walk.Outline, value: Any) -> bool:
-    """Returns whether a value has the class of a container or record, or a subclass."""
-    if isinstance(value, DictLike):
-        return outline.kind == Kind.DICT and outline.cls is dict
-    return isinstance(value, outline.cls) and (outline.kind != Kind.FIXED or len(value) == len(outline.parts))
+    def _fits(self, outline: walk.Outline, value: Any) -> bool:
+        """Returns whether a value has the class of a container or record, or one that may stand in for it."""
+        is_mapping = isinstance(value, DictLike) or (isinstance(value, frozendict) and self._classes.are_whole)
+        if is_mapping and outline.cls is dict:
+            return outline.kind == Kind.DICT
+        return isinstance(value, outline.cls) and (outline.kind != Kind.FIXED or len(value) == len(outline.parts))
 
 
 def _checked_whole(outline: walk.Outline, value: Any, converts: bool) -> _Change:
@@ -202,9 +202,11 @@ def has_enum(shape: Shape) -> bool:
 
 
 def with_keys(container: Any, keys: list[Any]) -> Any:
-    """Gives a dict or set equal keys in place of its own. Returns it, or a new one for a frozenset."""
+    """Gives a dict or set equal keys in place of its own. Returns it, or a new one if it is immutable."""
     if isinstance(container, frozenset):
         return frozenset.__new__(type(container), keys)
+    if isinstance(container, frozendict):
+        return frozendict.__new__(type(container), zip(keys, container.values(), strict=True))
     items = [] if isinstance(container, set) else list(container.values())
     container.clear()
     if isinstance(container, set):

@@ -67,6 +67,7 @@ class StateInternals(dispatch.Executor):
         "calls",
         "kept_rows",
         "made_with",
+        "on_plan",
         "plan",
         "refusals",
         "stand_in",
@@ -80,6 +81,8 @@ class StateInternals(dispatch.Executor):
     def __init__(self, state: object, plan: Plan, made_with: tuple[tuple[Any, ...], dict[str, Any]]) -> None:
         super().__init__(state, ClusterSchema(plan), lambda: since.LATEST_VALUES, since.LATEST_VALUES)
         self.plan = plan
+        self.on_plan: Callable[[], None] | None = None
+        """Is called when the cluster has made the state use another plan."""
         self.made_with = made_with
         self.assignments = Assignments(plan)
         self.kept_rows = KeptRows(plan, self.schema)
@@ -95,8 +98,17 @@ class StateInternals(dispatch.Executor):
         """The fields that may be set between commands."""
         self.refusals: dict[bytes, str] = {}
         """The error for each command that may not be called."""
-        self.calls = {verb: functools.partial(self._propose, spec) for verb, spec in plan.commands.items()}
+        self.calls = {verb: functools.partial(self._propose, verb) for verb in plan.commands}
         """The functions that a caller gets as attributes of the state, by command name."""
+
+    def follow_schema(self) -> None:
+        """Takes over the plan that the schema has chosen for the agreed program."""
+        if self.plan is not self.schema.plan:
+            self.plan = self.schema.plan
+            self.assignments = Assignments(self.plan)
+            self.kept_rows = KeptRows(self.plan, self.schema)
+            if self.on_plan is not None:
+                self.on_plan()
 
     def refuse(self, verb: bytes, reason: str) -> None:
         """Makes each call of a command raise TypeError. The command is still applied if the log has it."""
@@ -134,7 +146,8 @@ class StateInternals(dispatch.Executor):
             return f"{plain}. In place of super(), name the base class, as in {owners[1]}.{verb}(self, ...)"
         return plain
 
-    def _propose(self, spec: CommandSpec, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+    def _propose(self, verb: bytes, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        spec = self.plan.commands[verb]
         if self.applying and self._is_called_by_command():
             raise TypeError(f"a command can't await another command: call {self._plain_call(spec.verb)}")
         try:

@@ -58,7 +58,7 @@ class KeptRows:
         self._watches = {name: KeptWatch(plan, name) for name in plan.large}
         self._caches = Caches(plan.classes, (each for form in plan.large.values() for each in form.builder.records))
         self._outlines = {name: form.row_format.outline for name, form in plan.large.items()}
-        self._derived = Derived(plan.classes, plan.constants.by_id, lambda: schema.level >= since.LINKED_RECORDS)
+        self._derived = Derived(plan.classes, plan.constants.by_id, lambda: schema.level)
         self._records = LiveRecords(self._derived)
         self._are_plain = walk.Walk().are_plain
         self._recursion = {name: recursion_of(outline) for name, outline in self._outlines.items()}
@@ -139,7 +139,7 @@ class KeptRows:
                 kept.add(key)
             elif verdict is _OBJECT_IF_SHARED:
                 unsure.append(key)
-        return kept.union(self._sharing.shared(name, unsure, fields)) if unsure else kept
+        return kept.union(self._sharing.shared(name, unsure, fields, self._schema.level)) if unsure else kept
 
     def _verdict(self, name: str, pages: _RowPages, key: Any, has_changed: bool | None) -> _Verdict:
         """Judges a live value. No variable may refer to a part of it while its references are counted.
@@ -188,12 +188,13 @@ class KeptRows:
 
     def _without_constants(self, pages: _RowPages, value: Any) -> Any:
         outline, keeps_details = pages.row_format.outline, self._schema.level >= since.ASSIGNED_DETAILS
-        copy = partial(copy_of_constant, self._plan) if keeps_details else plain_copy
+        plan = self._plan.at(self._schema.level)
+        copy = partial(copy_of_constant, plan) if keeps_details else plain_copy
         if (not keeps_details or is_tree(outline.shape, value)) and pages.can_write(value):
             return self._plan.constants.replace_in(outline, value, copy)
         if keeps_details:
             with suppress(Refused):  # no hint leads to the constants in a value of a wrong type
-                return Inspection(self._plan, copy, outline.shape, value, None, converts=False).finish()
+                return Inspection(plan, copy, outline.shape, value, None, converts=False).finish()
         return deep_copy(value, pages.row_format.opened)
 
     def _review(self, name: str, pages: _RowPages, count: int) -> None:

@@ -100,6 +100,6 @@ def _parts_of(classes: Classes, value: Any) -> Any:
     """Returns None for a single value."""
     if (record := classes.record_of(type(value))) is not None:
         return record.adapter.values(value).values()
-    if isinstance(value, dict | DictLike):
+    if isinstance(value, dict | DictLike) or (isinstance(value, frozendict) and classes.are_whole):
         return (*value, *value.values())  # type: ignore[misc, union-attr]
     return value if isinstance(value, list | tuple | set | frozenset | deque) else None

@@ -1,19 +1,21 @@
 """Finds out whether values of a `LargeDict` share an object with the rest of the state.
 
 A reference count can't tell that, because a reader may hold the object. So it is looked for: first where it was seen
-before, and among the newest items. Only if it is in none of those places, each field that could hold it is searched.
+before, and among the newest items. Only if it is in none of those places, each field is searched.
 """
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
-from raftfast.typed.details.outlines import outline_of, part_of
+from raftfast.typed.details.describing import attributes_of_subclass, base_of
+from raftfast.typed.details.outlines import attributes_of, outline_of, part_of
 from raftfast.typed.large_dict.row_types import Kept
 from raftfast.typed.values import walk
 from raftfast.typed.values.inner_shapes import shapes_inside
 from raftfast.typed.values.shapes import ABSENT, DictLike
 from raftfast.typed.values.walk_kinds import Path
+from raftfast.version import since
 
 from .plan import Plan
 
@@ -26,19 +28,20 @@ class Sharing:
         self._places: dict[str, dict[int, Any]] = {}
         """For each field, by the `id` of an object: the key or index of the item that had it at the last search."""
         self._kinds: dict[str, tuple[type, ...]] = {}
-        """The classes that each field can hold."""
+        """The classes that the hint of each field names."""
 
-    def shared(self, name: str, keys: list[Any], fields: dict[str, Any]) -> list[Any]:
+    def shared(self, name: str, keys: list[Any], fields: dict[str, Any], level: int) -> list[Any]:
         """Takes keys of live values in the field `name`. Returns those whose values share something."""
         live = fields[name]._pages.live
         found = walk.Walk()
         for at, value in enumerate(live.values()):
             found.visit(self._plan.large[name].row_format.outline, (at,), value)
         own = found.first.copy()
-        parts = self._plan.classes.reachable([live[key] for key in keys])
-        wanted = {type(each) for each in parts if id(each) in own}
-        others = [other for other in self._plan.fields if any(self._can_hold(other, each) for each in wanted)]
-        others.sort(key=lambda other: _size_of(fields[other]))
+        classes = self._plan.classes.at(level)
+        others = sorted(self._plan.outlines, key=lambda other: _size_of(fields[other]))
+        if level < since.WHOLE_DETAILS:  # such a log replays to copies in the fields whose hints lack the class
+            wanted = {type(each) for each in classes.reachable([live[key] for key in keys]) if id(each) in own}
+            others = [other for other in others if any(self._names(other, each) for each in wanted)]
         for other in others:
             self._visit_items(found, other, fields[other], self._likely(other, fields[other], own), live)
         for other in others:
@@ -47,12 +50,19 @@ class Sharing:
             self._search(found, other, fields[other], live, own)
         pairs = found.shared.copy()
         for path, value in _beside_the_text(found):
-            places = filter(None, map(found.first.get, map(id, self._plan.classes.reachable(value))))
+            parts = classes.reachable(value, self._attributes_of if level >= since.WHOLE_DETAILS else None)
+            places = filter(None, map(found.first.get, map(id, parts)))
             pairs += ((place, place) for place in places if place[0] != path[0])
         shared = _found_in(pairs, live)
         return [key for key in keys if key in shared]
 
-    def _can_hold(self, name: str, kind: type) -> bool:
+    def _attributes_of(self, part: Any) -> Iterable[Any]:
+        """Returns the values of the attributes that a snapshot keeps."""
+        if (record := self._plan.classes.record_of(type(part))) is not None:
+            return attributes_of(record, part).values()
+        return () if base_of(part) in (None, type(part)) else attributes_of_subclass(part).values()
+
+    def _names(self, name: str, kind: type) -> bool:
         if name not in self._kinds:
             shape = self._plan.fields[name].shape
             self._kinds[name] = tuple(kind for each in (shape, *shapes_inside(shape)) for kind in each.kinds)

@@ -10,7 +10,7 @@ import inspect
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from enum import Enum, auto
+from enum import Enum, EnumType, auto
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -25,6 +25,9 @@ _CHANGING_FUNCTIONS = {"next", "heappush", "heappop", "heappushpop", "heapreplac
 
 _RESETS = {"clear", "seed", "truncate"}
 """After these methods, nothing is left of what an object held."""
+
+_FIXED = (Enum, int, float, str)
+"""The constants that may stand for a status. Assigning another one, such as a table, stores no data."""
 
 _DISPLAYS: dict[type, type] = {
     **dict.fromkeys((ast.List, ast.ListComp), list),
@@ -125,6 +128,17 @@ class Method(ast.NodeVisitor):
                 found = self._resolved(function)
                 return Iterator if found is iter else found if isinstance(found, type) else None
         return _DISPLAYS.get(type(expression))
+
+    def is_fixed(self, expression: ast.expr | None) -> bool:
+        """Returns whether an expression is a literal or a named constant, such as `True`, `-1` or `Status.PAID`."""
+        match expression:
+            case ast.Constant() | ast.UnaryOp(operand=ast.Constant()):
+                return True
+            case ast.Attribute(ast.Name(self._self), name):
+                return name.isupper() and isinstance(inspect.getattr_static(self._owner, name, None), _FIXED)
+            case ast.Attribute(ast.Attribute(ast.Name(self._self), inner), _):
+                return isinstance(inspect.getattr_static(self._owner, inner, None), EnumType)
+        return expression is not None and issubclass(type(self._resolved(expression)), _FIXED)
 
     def _resolved(self, node: ast.expr) -> Any:
         match node:

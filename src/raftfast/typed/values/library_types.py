@@ -53,7 +53,7 @@ def hook_for(kind: Any, hint: Any) -> Hook | None:
         example = kind(_ADDRESSES[kind])
         encode = _address if example.version == 6 else str
         return Hook(kind, str, encode, kind, (example,), is_lossless=kind is ipaddress.IPv4Address)
-    if kind is OrderedDict:
+    if kind in (OrderedDict, frozendict):
         return Hook(kind, dict[arguments or (str, Any)], dict, kind, is_lossless=True)  # type: ignore[misc]
     if kind is Counter:
         return Hook(kind, dict[*(arguments or (str,)), int], dict, _counter, is_lossless=True)  # type: ignore[misc]

@@ -16,6 +16,8 @@ from .builtin_types import HOOKS
 
 _MAX_WRAPPERS = 100
 
+_NO_DEFAULTS = sentinel("_NO_DEFAULTS")
+
 _WRAPPERS = ("Required", "NotRequired", "ReadOnly", "Final")
 
 _PYDANTIC_TYPES = {
@@ -62,6 +64,30 @@ class Scope(NamedTuple):
     """See `RecordFacts` for both."""
     inherited: dict[Any, Any] | None = None
     """The arguments of the generic `TypedDict` from which the enclosing one has this key."""
+    has_defaults: bool = True
+    """Whether a type parameter without an argument stands for its default."""
+
+
+def without_defaults(hint: Any) -> Any:
+    """Returns a hint in which no type parameter gets its default, also inside its records."""
+    return typing.Annotated[hint, _NO_DEFAULTS]
+
+
+def scope_of(hint: Any) -> Scope:
+    """Returns the scope of a whole hint."""
+    return Scope(has_defaults=not any(each is _NO_DEFAULTS for each in getattr(hint, "__metadata__", ())))
+
+
+def _argument(variable: TypeVar, scope: Scope, otherwise: Any) -> Any:
+    """Returns what a type variable stands for. One that a `TypedDict` has inherited has an argument elsewhere."""
+    if variable in scope.variables:
+        return scope.variables[variable]
+    if not (scope.has_defaults and variable.has_default()) or variable in (scope.inherited or ()):
+        return otherwise
+    try:
+        return substituted(variable.__default__, scope)
+    except NameError as error:
+        raise UndefinedHint(variable.__name__, error) from None
 
 
 def resolved(hint: Any, scope: Scope) -> Any:
@@ -71,7 +97,8 @@ def resolved(hint: Any, scope: Scope) -> Any:
         if hint is None:
             return type(None)
         if isinstance(hint, TypeVar):
-            return resolved(scope.variables.get(hint, hint.__bound__ or Any), Scope(outer=scope.outer))
+            inside = Scope(outer=scope.outer, has_defaults=scope.has_defaults)
+            return resolved(_argument(hint, scope, hint.__bound__ or Any), inside)
         if hasattr(hint, "__metadata__"):
             hint = hint.__origin__
         elif hasattr(hint, "__supertype__"):
@@ -84,7 +111,8 @@ def resolved(hint: Any, scope: Scope) -> Any:
             hint = _aliased(hint)
         elif _is_alias(alias := get_origin(hint)):
             given = (substituted(each, scope) for each in get_args(hint))
-            hint = substituted(_aliased(alias), Scope(variables=dict(zip(alias.__type_params__, given, strict=False))))
+            variables = dict(zip(alias.__type_params__, given, strict=False))
+            hint = substituted(_aliased(alias), Scope(variables=variables, has_defaults=scope.has_defaults))
         else:
             return _special(hint, scope)
     return hint
@@ -166,14 +194,20 @@ def _special(hint: Any, scope: Scope) -> Any:
 def substituted(hint: Any, scope: Scope) -> Any:
     """Returns a hint with the arguments of the enclosing record in place of its type variables."""
     if isinstance(hint, TypeVar):
-        return scope.variables.get(hint, Any)
+        return _argument(hint, scope, Any)
     if hint is typing.Self:
         return _special(hint, scope)
     variables = () if isinstance(hint, type) or _is_alias(hint) else getattr(hint, "__parameters__", ())
-    return hint[tuple(scope.variables.get(each, Any) for each in variables)] if variables else hint
+    given = (
+        _argument(each, scope, Any) if isinstance(each, TypeVar) else scope.variables.get(each, Any)
+        for each in variables
+    )
+    return hint[tuple(given)] if variables else hint
 
 
-def variables_of(kind: type, arguments: tuple[Any, ...], field: str, *, is_dict: bool = False) -> dict[Any, Any]:
+def variables_of(
+    kind: type, arguments: tuple[Any, ...], field: str, scope: Scope, *, is_dict: bool = False
+) -> dict[Any, Any]:
     """Returns what the type variables stand for in the hint of a field, which a generic base class may declare.
 
     A `TypedDict` has the annotations of its bases as its own, so they are searched only if `is_dict`.
@@ -183,8 +217,9 @@ def variables_of(kind: type, arguments: tuple[Any, ...], field: str, *, is_dict:
         for hint in vars(kind).get("__orig_bases__", kind.__bases__):
             base = get_origin(hint) or hint
             if any(field in own_annotations(each) for each in getattr(base, "__mro__", ())):
-                given = tuple(substituted(each, Scope(variables=variables)) for each in get_args(hint))
-                return variables_of(base, given, field, is_dict=is_dict)
+                inside = Scope(variables=variables, has_defaults=scope.has_defaults)
+                given = tuple(substituted(each, inside) for each in get_args(hint))
+                return variables_of(base, given, field, scope, is_dict=is_dict)
     return variables
 
 

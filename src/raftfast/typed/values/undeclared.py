@@ -109,7 +109,7 @@ class ClassCode:
         if origin.arguments or write.name not in method.reads:
             return False
         if write.is_fresh or (write.way is Way.ASSIGN and write.name not in origin.attributes):
-            return write.is_fresh or not isinstance(write.expression, ast.Constant)
+            return write.is_fresh or not method.is_fixed(write.expression)
         # It fills a container, as after `if not self._index:`.
         is_guarded = bool(write.condition.attributes - self._fields)
         return is_guarded and write.name not in origin.attributes and bool(origin.attributes)
@@ -134,8 +134,8 @@ class ClassCode:
     def changes(self, outer: tuple[type, ...] = ()) -> Iterator[tuple[Method, Write]]:
         """Yields the writes that put data into an attribute that is no field.
 
-        These change it from its old value or from an argument, or call a method of its object that does so. `outer`
-        has the classes whose helper object this class is.
+        These change it from its old value or from an argument, call a method of its object that does so, or assign a
+        flag or a status. `outer` has the classes whose helper object this class is.
         """
         for name, writes in self._writes.items():
             part = getattr_static(self._kind, name, None)
@@ -154,6 +154,13 @@ class ClassCode:
             return not (write.is_fresh or write.is_deep)
         if self._is_lazy(method, write) or self._is_kept_up(method, write):
             return False
+        if write.way is Way.ASSIGN and method.is_fixed(write.expression):
+            last = [each for each in method.writes if each.name == write.name][-1]
+            is_undone = self._resets(write) or (
+                self._resets(last) and last.is_fresh and last.condition == write.condition
+            )
+            is_undone |= method.name == "__iter__"  # it begins a loop, as `__next__` continues one
+            return not (is_undone or self.is_computed(write.name) or self._belongs_to_cache(write.name))
         if write.way is Way.ASSIGN:
             return bool(write.value.arguments) or write.name in write.value.attributes
         if made is None or issubclass(made, threading.local):  # its object may be a field's, or belong to the process
@@ -166,6 +173,22 @@ class ClassCode:
             return True
         is_helper = not (write.is_deep or made in outer or is_library(made.__module__, self._kind))
         return is_helper and write.called in code_of(made, frozenset())._changing_methods((*outer, made))
+
+    def _belongs_to_cache(self, name: str) -> bool:
+        """Returns whether an attribute is a lazy cache, or a flag that says whether one is filled."""
+        lazy = (write for method in self._methods for write in method.writes if self._is_lazy(method, write))
+        if any(name in (each.name, *each.condition.attributes) for each in lazy):
+            return True
+        guarded = [method for method, write in self._writes[name] if name in write.condition.attributes]
+        writes = [write for method in self._with_callees(guarded) for write in method.writes if write.name != name]
+        fills = any(each.value.joined(each.key).attributes - {each.name} for each in writes)
+        return fills and not any(each.name in self._stored or each.value.arguments for each in writes)
+
+    def _resets(self, write: Write) -> bool:
+        """Returns whether a write assigns the value that a restore would give."""
+        first = [each.expression for method, each in self._writes[write.name] if method in self._constructors]
+        texts = {ast.unparse(each) for each in first if each} or {repr(getattr_static(self._kind, write.name, None))}
+        return write.expression is not None and texts == {ast.unparse(write.expression)}
 
     def _changing_methods(self, outer: tuple[type, ...]) -> set[str]:
         return {each.name for each in self._with_callers(method for method, _ in self.changes(outer))}

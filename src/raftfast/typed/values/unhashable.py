@@ -1,7 +1,6 @@
 """Dicts, lists and sets as keys of dicts and members of sets.
 
-A hashable subclass, such as a `frozendict`, would be read as its base type, which has no hash. So the hint must name
-the subclass.
+A hashable subclass would be read as its base type, which has no hash. So the hint must name the subclass.
 """
 
 from types import GenericAlias

@@ -392,7 +392,7 @@ class Survey:
         if names is not True:
             parts = [getattr(value, name, None) for name in names]
         else:
-            parts = [*value, *value.values()] if isinstance(value, dict) else value
+            parts = [*value, *value.values()] if isinstance(value, dict | frozendict) else value
         count, height, tested = 1, 0, 0
         for part in parts:
             inner = self._measure(part, depth - 1)

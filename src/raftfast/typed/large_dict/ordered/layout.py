@@ -156,13 +156,19 @@ def _ends_of(path: Path, column: int) -> list[Path]:
 
 
 def _path_into_key(shape: Shape, first: int) -> Path:
-    """The items of a tuple get the columns from `first` on. Raises TypeError unless some type of key has an order."""
+    """The items of a tuple get the columns from `first` on. Raises TypeError unless some type of key has an order.
+
+    A `NamedTuple` has one only outside a union. Sorting it inside one would change the answers of stored commands.
+    """
     paths = {}
     has_order = False
     for name, each in alternatives_of(shape).items():
         items = each.items if isinstance(each, TupleShape) and each.items else [each]
-        inner = {at: path_to(item, first + at) for at, item in enumerate(items)}
+        inner: dict[Any, Path] = {at: path_to(item, first + at) for at, item in enumerate(items)}
         paths[name] = inner[0] if items[0] is each else Path(Step.TUPLE, each, inner)
+        if name is None and isinstance(each, RecordShape) and issubclass(each.kind, tuple) and each.fields:
+            inner = {field: path_to(it.shape, first + at) for at, (field, it) in enumerate(each.fields.items())}
+            paths[name] = Path(Step.RECORD, each, inner)
         has_order |= all(Column("", list(path.ends())).has_order for path in inner.values())
     if not has_order:
         raise TypeError(

@@ -88,7 +88,7 @@ cdef class Survey:
             for key, item in (<dict>value).items():
                 if not (self.add(own, key, depth) and self.add(own, item, depth)):
                     return 0
-        elif isinstance(value, dict):
+        elif isinstance(value, (dict, frozendict)):
             for key, item in value.items():
                 if not (self.add(own, key, depth) and self.add(own, item, depth)):
                     return 0
