@@ -62,6 +62,10 @@ def counted(nodes: list[Node[Any]], name: str) -> int:
     return sum(node.status().counters.get(name, 0) for node in nodes)
 
 
+def permit_in(refusal: Exception) -> str:
+    return str(refusal).partition("RAFTFAST_REPLAY=")[2].split()[0]
+
+
 async def pay_and_die(folder: Any, kind: Any) -> None:
     node = Node(folder, state=kind())
     await node.start()
@@ -78,16 +82,41 @@ async def test_killed_lone_node_refuses_and_names_both_ways_out(shops, tmp_path,
     for _ in range(2):
         with pytest.raises(
             StorageError,
-            match=r"calls of pay, .* its body\. If .* crashes .*RAFTFAST_REPLAY=pay .*start the previous",
-        ):
+            match=r"calls of pay, .* its body\. If .* crashes .*RAFTFAST_REPLAY=pay@.*start the previous",
+        ) as refusal:
             await Node(folder, state=shops["changed"](), mode=mode).start()
     if way_out == "the variable":
-        monkeypatch.setenv("RAFTFAST_REPLAY", "pay")
+        monkeypatch.setenv("RAFTFAST_REPLAY", permit_in(refusal.value))
     else:
         async with Node(folder, state=shops["first"]()):
             pass
     async with Node(folder, state=shops["changed"](), mode=mode) as node:
         assert node.state.balance == balance
+
+
+@pytest.mark.usefixtures("never_quiet")
+@pytest.mark.parametrize("body", ["amount - {}", "amount - FEE"], ids=["source", "environment"])
+async def test_variable_holds_for_one_release(tmp_path, monkeypatch, body: str) -> None:
+    releases, folder = Releases(tmp_path, monkeypatch), tmp_path / "data"
+
+    def shop(fee: int) -> Any:
+        monkeypatch.setenv("TEST_FEE", str(fee))
+        return releases.load("import os\nFEE = int(os.environ['TEST_FEE'])" + SHOP.format(body.format(fee))).Shop
+
+    async def asked_by(fee: int) -> str:
+        with pytest.raises(StorageError, match="calls of pay") as refusal:
+            await Node(folder, state=shop(fee)()).start()
+        return permit_in(refusal.value)
+
+    await pay_and_die(folder, shop(0))
+    monkeypatch.setenv("RAFTFAST_REPLAY", "pay")
+    permit = await asked_by(1)
+    assert (await asked_by(2) == permit) == ("FEE" in body)  # it tells nothing about a value from the environment
+    monkeypatch.setenv("RAFTFAST_REPLAY", permit)
+    await pay_and_die(folder, shop(1))
+    monkeypatch.setenv("RAFTFAST_REPLAY", await asked_by(2))
+    async with Node(folder, state=shop(2)()) as node:
+        assert node.state.balance == 196
 
 
 @pytest.mark.usefixtures("never_quiet")
@@ -97,10 +126,12 @@ async def test_killed_lone_node_refuses_another_python(shops, tmp_path, monkeypa
     monkeypatch.setattr(command_code, "PYTHON_VERSION", "3.15")
     await pay_and_die(folder, shops["first"])
     monkeypatch.setattr(command_code, "PYTHON_VERSION", "3.16")
-    with pytest.raises(StorageError, match=r"calls of pay, .* Python from 3\.15 to 3\.16\. .*RAFTFAST_REPLAY=pay "):
+    with pytest.raises(
+        StorageError, match=r"calls of pay, .* Python from 3\.15 to 3\.16\. .*RAFTFAST_REPLAY=pay@"
+    ) as refusal:
         await Node(folder, state=shops["first"]()).start()
     if way_out == "the variable":
-        monkeypatch.setenv("RAFTFAST_REPLAY", "pay")
+        monkeypatch.setenv("RAFTFAST_REPLAY", permit_in(refusal.value))
     else:
         with monkeypatch.context() as patch:
             patch.setattr(command_code, "PYTHON_VERSION", "3.15")
@@ -225,7 +256,7 @@ async def test_killed_members_get_the_state_from_one_with_the_previous_release(s
             await cluster.leader()
             assert await asyncio.to_thread(cli.run, ["status", f"127.0.0.1:{cluster.nodes[0].bus_port}"]) == 1
             status = capsys.readouterr().out
-            assert re.search("calls of pay.*RAFTFAST_REPLAY=pay.*start the previous release", status)
+            assert re.search("calls of pay.*RAFTFAST_REPLAY=pay@.*start the previous release", status)
             assert not any(node.ready for node in cluster.nodes)
             with pytest.raises(Rejected, match="keeps its log"):
                 await cluster.nodes[1].compact()

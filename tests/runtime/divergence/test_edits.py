@@ -12,6 +12,8 @@ from client_cluster import Site, site, until
 from node_cluster import ELECTIONS
 from raftfast import CommandFailed, Node, Rejected, UnknownOutcome, cli
 from raftfast.node.internals import run_of
+from raftfast.typed.command_code import CommandCode
+from raftfast.typed.router import Router
 from written_releases import Releases
 
 pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_comparisons")]
@@ -273,7 +275,8 @@ async def test_vouched_replay_puts_the_new_code_in_force(release, tmp_path, monk
         await begin(made)
         await made.members[0].state.note("second", "text")
         await asyncio.gather(*(node.abort() for node in made.members))
-        monkeypatch.setenv("RAFTFAST_REPLAY", "note")
+        old, new = (CommandCode(Router(state), state) for state in (first(), upper()))
+        monkeypatch.setenv("RAFTFAST_REPLAY", new.changes_since(old.text)[0].permit)
         made.members = await asyncio.gather(*(made.server(number, state=upper()) for number in range(3)))
         await until(lambda: all(map(is_plain, made.members)))
         assert not any(map(edited, made.members))

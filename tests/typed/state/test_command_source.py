@@ -356,8 +356,8 @@ def test_only_a_change_of_behaviour_counts(shop, changes: dict[str, Any], part: 
     first = {"body": BODY, "top": "FEE = 1"}
     old, new = code_of(shop(**first)), code_of(shop(**first | changes))
     assert [(each.name, each.part) for each in new.changes_since(old.text)] == ([("run", part)] if part else [])
-    monkeypatch.setenv("RAFTFAST_REPLAY", "other,run")
-    assert new.changes_since(old.text) == []
+    monkeypatch.setenv("RAFTFAST_REPLAY", ",".join(["other", *(each.permit for each in new.changes_since(old.text))]))
+    assert code_of(shop(**first | changes)).changes_since(old.text) == []
 
 
 @pytest.mark.parametrize(("fees", "parts"), [("tea=2 pen=1", []), ("pen=1 tea=3", ["FEES"])])

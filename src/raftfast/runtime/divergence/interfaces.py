@@ -15,6 +15,8 @@ class CodeChange(NamedTuple):
     name: str
     prefix: bytes
     part: str
+    permit: str = ""
+    """The word in `Code.way_out` with which this change does not count."""
 
 
 class Spare(NamedTuple):
@@ -79,7 +81,7 @@ class Code:
     """The error for each command that may not be called, because it is nondeterministic."""
 
     way_out = ""
-    """The environment variable that names the commands whose changes do not count."""
+    """The environment variable that lists the `CodeChange.permit` of each change that does not count."""
 
     in_force = CodeInForce()
 
