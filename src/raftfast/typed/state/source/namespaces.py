@@ -81,12 +81,9 @@ class Namespace:
             return value
         return value if value is os.environ or kind in (self._command_class, _CACHED) or is_counter(value) else None
 
-    def hint_in(self, annotation: ast.AST | None) -> Any:
-        """Returns a hint such as `str` or `list[str]`. It evaluates nothing else."""
-        if isinstance(annotation, ast.Subscript):
-            kind = self.value_of(annotation.value)
-            return kind[self.value_of(annotation.slice)] if kind in (list, set, frozenset) else None
-        return None if annotation is None else self.value_of(annotation)
+    def is_instance(self, node: ast.AST) -> bool:
+        """Returns whether an expression names an object that outlives the call, such as a global service."""
+        return self.value_of(node) is None and self.object_of(node) is not None
 
     def place_of(self, node: ast.AST) -> str:
         return f"`{ast.unparse(node)}` ({self.names.get('__file__', 'its source')}, line {getattr(node, 'lineno', 0)})"

@@ -1,7 +1,7 @@
 """Finds the statements of a function whose values lead neither to the state nor to the result."""
 
 import ast
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Collection, Container, Iterator
 
 from .syntax import Function, path_of, root_of, walk
 
@@ -87,6 +87,43 @@ def timings_in(
             return set(apart)
         for each in linked:
             del apart[each]
+
+
+def _wrappers_in(nodes: list[ast.AST]) -> Iterator[list[ast.AST]]:
+    """Yields the parts of each `with timer(label) as name` that gives no value, and of the statements on that name."""
+    for item in (each for each in nodes if type(each) is ast.withitem):
+        name = root_of(item.optional_vars) if item.optional_vars else ""
+        calls = [each for each in nodes if type(each) is ast.Expr and root_of(each.value) == name]
+        stores = [each for each in nodes if type(each) is ast.Assign and {*map(root_of, each.targets)} == {name}]
+        parts = walk([item, *calls, *stores] if name else [item])
+        is_read = any(type(each) is ast.Name and each.id == name and each not in parts for each in nodes)
+        if not (is_read or name == "self"):
+            yield [each for each in parts if type(each) is not ast.Name or each.id != name]
+
+
+def timed_blocks_in(nodes: list[ast.AST], variables: Container[str]) -> set[ast.AST]:
+    """Returns the parts of each such `with` that names none of the `variables`."""
+    apart = (
+        it for it in _wrappers_in(nodes) if not any(type(each) is ast.Name and each.id in variables for each in it)
+    )
+    return {each for it in apart for each in it}
+
+
+def notices_in(nodes: list[ast.AST], is_global_object: Callable[[ast.AST], bool]) -> set[ast.AST]:
+    """Returns the parts of `audit.add(Event(name))` and of `with Span(row.id):`, unless that gets the whole state."""
+    calls = (each.value for each in nodes if type(each) is ast.Expr and type(each.value) is ast.Call)
+    found = [walk([each]) for each in calls if type(each.func) is ast.Attribute and is_global_object(each.func.value)]
+    for parts in _wrappers_in(nodes):
+        if not any(type(each) is ast.Call and ("self",) in map(path_of, each.args) for each in parts):
+            found.append(parts)
+    return {each for it in found for each in it}
+
+
+def notes_in(nodes: list[ast.AST]) -> set[ast.AST]:
+    """Returns the parts of each `self.last_used = ...` whose attribute these nodes don't read."""
+    read = {path_of(each) for each in nodes if type(each) is ast.Attribute and type(each.ctx) is ast.Load}
+    paths = ((each, path_of(each.targets[0])) for each in nodes if type(each) is ast.Assign and len(each.targets) == 1)
+    return set(walk(each for each, path in paths if path[:-1] == ("self",) and path not in read))
 
 
 def unread_in(nodes: list[ast.AST]) -> set[ast.AST]:

@@ -7,26 +7,30 @@ import ast
 import inspect
 import sys
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable, Mapping
-from datetime import date, datetime, timedelta
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from enum import Enum
 from types import FunctionType, ModuleType
-from typing import Any, NamedTuple, get_args, get_origin
+from typing import Any, NamedTuple
 
-from raftfast.typed.values.annotations import class_hints, own_annotations
+from raftfast.typed.values.annotations import signature_of
 from raftfast.typed.values.local_values import is_chance, is_local, is_local_call
 
+from .constructors import cached_hashes_in, constructors_of, field_names_of
 from .counters import asides_in, assignments_in, is_counter_at, record_assignments_in
+from .fallbacks import Fallbacks, Given, given_by, missing_in
 from .files import Files, is_function
+from .inference import Inference, hint_in, kind_of
+from .members import Member, Members, inherited, members_of
 from .namespaces import SELF, Namespace, in_order, is_constant
 from .recipes import lost_values_in
-from .reports import reports_in, timings_in, unread_in
+from .reports import notes_in, notices_in, reports_in, timed_blocks_in, timings_in, unread_in
 from .set_order import SetOrder
 from .syntax import Function, changed_in, last_name_of, path_of, root_of, walk
 
-_BUILTIN_METHODS = frozenset(name for kind in (dict, list, set, deque, str, bytes, date) for name in dir(kind))
+_METHODS = (FunctionType, property, classmethod, staticmethod)
 
-_BUILTIN_ATTRIBUTES = frozenset({*dir(datetime), *dir(timedelta), *dir(int), "name", "value"})
+_REBUILDERS = frozenset({"replace", "evolve", "model_validate", "model_validate_json"})
+"""The functions of libraries that run the constructors of a record, and may give each value."""
 
 _INDIRECT = frozenset({"super", "locals", "vars", "globals", "eval", "exec", "seed"})
 """Calls that reach the state or later values, although they name no variable."""
@@ -41,8 +45,35 @@ class Findings(NamedTuple):
 
 class _Call(NamedTuple):
     function: FunctionType
-    is_of_state: bool
+    owner: type | None
+    """The class of the first argument of a method, or that argument itself in a class method."""
+    given: Given = frozenset()
+    is_of_global: bool = False
+    """Whether it is a method of a global object, whose attributes are not part of the state."""
     is_vouched_for: bool = False
+
+
+class _Code(NamedTuple):
+    """The nodes of a function or of a default that count, and what is known about them."""
+
+    nodes: list[Any]
+    names: Namespace
+    types: Inference
+    call: _Call | None = None
+    variables: Collection[str] = ()
+    asides: Container[object] = ()
+    """The calls whose constructors and methods don't count."""
+    missing: Collection[str] | None = None
+    """The arguments that may be None. It is None itself while fallbacks count as reached."""
+
+    def given_by(self, call: ast.Call | None, parameters: list[inspect.Parameter]) -> Given:
+        if call is None or (missing := self.missing) is None:
+            return frozenset()
+        return given_by(call, parameters, lambda value: _is_missing(value, missing))
+
+
+def _is_missing(value: ast.expr, missing: Collection[str]) -> bool:
+    return not value.value if type(value) is ast.Constant else type(value) is ast.Name and value.id in missing
 
 
 class _Summary:
@@ -73,39 +104,28 @@ class Search:
         self._is_reset = is_reset
         self._hints = hints
         self._command_class = command_class
-        self._summaries: dict[tuple[FunctionType, bool, bool], _Summary] = {}
+        self._summaries: dict[tuple[_Call, bool], _Summary] = {}
         self._harmless: dict[FunctionType, bool] = {}
-        self._records: dict[type, None] = {}
-        """The user's classes in the fields."""
-        self._members: dict[str, list[Any]] = defaultdict(list)
-        """What those classes have under each name. A field is None."""
-        self._add_records(hints.values())
-
-    def _add_records(self, hints: Iterable[Any]) -> None:
-        for hint in hints:
-            with self._files.attempt("the methods of a record"):
-                self._add_records(get_args(hint))
-                kind = get_origin(hint) or hint
-                if isinstance(kind, type) and kind not in self._records and self._files.is_own(kind):
-                    self._records[kind] = None
-                    for name, member in _members_of(kind).items():
-                        self._members[name].append(member)
-                    self._add_records(class_hints(kind).values())
+        self._members = Members(files, hints.values())
 
     def findings_in(self, method: Any) -> Findings:
         """Never raises."""
         with self._files.attempt("a whole command"):
             if is_function(function := inspect.unwrap(method)):
-                use, constants = self._findings(function, skips_timings=False)
-                return Findings(use and self._findings(function, skips_timings=True).local_use, constants)
+                use, constants = self._findings(function, is_exact=False)
+                return Findings(use and self._findings(function, is_exact=True).local_use, constants)
         return Findings("", {})
 
-    def _findings(self, command: FunctionType, *, skips_timings: bool) -> Findings:
-        calls = [_Call(command, is_of_state=True)]
+    def _findings(self, command: FunctionType, *, is_exact: bool) -> Findings:
+        """With `is_exact`, it skips timers and the fallbacks for given values. That is slower, and loses constants."""
+        calls = [_Call(command, self._files.state)]
         seen = set(calls)
         reached: dict[_Summary, bool] = {}
-        for function, is_of_state, is_vouched_for in calls:
-            summary = self._summary(function, is_of_state, skips_timings)
+        for caller in calls:
+            summary, is_vouched_for = (
+                self._summary(caller._replace(is_vouched_for=False), is_exact),
+                caller.is_vouched_for,
+            )
             reached[summary] = reached.get(summary, True) and is_vouched_for
             for each in summary.calls:
                 if (call := each._replace(is_vouched_for=True) if is_vouched_for else each) not in seen:
@@ -125,41 +145,53 @@ class Search:
     def _namespace(self, names: dict[str, Any]) -> Namespace:
         return Namespace(self._files, self._hints, self._command_class, names)
 
-    def _summary(self, function: FunctionType, is_of_state: bool, skips_timings: bool) -> _Summary:
-        key = function, is_of_state, skips_timings
-        if key not in self._summaries:
+    def _inference(self, names: Namespace, source: Function | None = None, owner: type | None = None) -> Inference:
+        return Inference(self._files, self._hints, self._namespace, names, source, owner)
+
+    def _summary(self, call: _Call, is_exact: bool) -> _Summary:
+        if (key := (call, is_exact)) not in self._summaries:
+            function, *_ = call
             summary = self._summaries[key] = _Summary()
             with self._files.attempt(f"`{function.__qualname__}`"):
                 if source := self._files.function_of(function):
-                    self._read(summary, source, *key)
+                    self._read(summary, source, call, is_exact)
         return self._summaries[key]
 
-    def _read(
-        self, summary: _Summary, source: Function, function: FunctionType, is_of_state: bool, skips_timings: bool
-    ) -> None:
+    def _read(self, summary: _Summary, source: Function, call: _Call, is_exact: bool) -> None:
+        function, owner, given, is_of_global, _ = call
+        is_of_state = owner is self._files.state
         names = self._namespace(function.__globals__)
         names.add_closure(function)
-        # An argument that is assigned may have another type.
-        hints = {each.arg: names.hint_in(each.annotation) for each in source.arguments} | dict.fromkeys(source.assigned)
+        labels = {each.arg for each in source.arguments if hint_in(each.annotation, names) is str} - {*source.assigned}
+        types = self._inference(names, source, owner)
         names.add_variables(source, is_of_state=is_of_state)
+        if owner and not is_of_state and source.arguments and "classmethod" in map(root_of, source.node.decorator_list):
+            names.names[source.arguments[0].arg] = owner
         skipped = reports_in(source, lambda call: self._changes_a_field(call, names))
-        if skips_timings:
-            labels = [name for name, hint in hints.items() if hint is str]
+        unreached: set[ast.AST] = set()
+        if is_exact:
             with self._files.attempt(f"the timers of `{function.__qualname__}`"):  # then they count as clocks
                 skipped |= timings_in(source, skipped, labels, lambda nodes: self._is_harmless(nodes, names))
-        nodes = source.without(skipped)
-        self._search(summary, nodes, names, source.variables)
-
-        def hint_of(node: ast.AST) -> Any:
-            if isinstance(node, ast.Attribute) and names.value_of(node.value) is SELF:
-                return self._hints.get(node.attr)
-            return hints.get(node.id) if isinstance(node, ast.Name) else None
-
-        summary.uses += map(names.place_of, SetOrder(hint_of).uses_in(nodes))
+            unreached = Fallbacks(source, names, given).unreached()
+            unreached |= timed_blocks_in(source.without(skipped), source.variables - labels)
+            unreached |= notes_in(source.without(skipped)) if is_of_global else set()
+            hasher = self._function_in(inspect.getattr_static(owner, "__hash__")) if owner else None
+            if hasher and (reader := self._files.function_of(hasher)):
+                unreached |= cached_hashes_in(source, reader)
+        nodes = [each for each in source.without(skipped) if each not in unreached]
+        missing = missing_in(source, given) if is_exact else None
+        code = _Code(nodes, names, types, call, source.variables, notices_in(nodes, names.is_instance), missing)
+        self._search(summary, code)
+        with self._files.attempt(f"the sets of `{function.__qualname__}`"):
+            order = SetOrder(nodes, types, lambda call: self._has_effect(call, code))
+            summary.uses += map(names.place_of, order.uses())
+            summary.uses += (f"the order of {names.place_of(each)} in a loop that ends early" for each in order.loops())
         if is_of_state and (place := self._files.place_of(function)):
-            lost = lost_values_in(
-                source, place[0], lambda node: isinstance(node, ast.Attribute) and bool(hint_of(node))
-            )
+
+            def is_field(node: ast.AST) -> bool:
+                return type(node) is ast.Attribute and names.value_of(node.value) is SELF and node.attr in self._hints
+
+            lost = lost_values_in(source, place[0], is_field)
             summary.uses += (f"{names.place_of(each)}, a value of a class that depends on a variable" for each in lost)
         for target, statement, counts in assignments_in(source, names):
             if not counts:
@@ -175,76 +207,117 @@ class Search:
             else:
                 summary.resets.add(last_name_of(target))
 
-    def _search(self, summary: _Summary, nodes: list[Any], names: Namespace, variables: Collection[str] = ()) -> None:
-        calls = [each for each in nodes if type(each) is ast.Call]
-        is_seeded = any(each.args and last_name_of(each.func) == "seed" for each in calls)
+    def _search(self, summary: _Summary, code: _Code) -> None:
+        nodes, names = code.nodes, code.names
+        calls = {each.func: each for each in nodes if type(each) is ast.Call}
+        is_seeded = any(each.args and last_name_of(each.func) == "seed" for each in calls.values())
         uses = []
         for node in nodes:
             try:
                 if type(node) is ast.Call:
-                    if self._search_call(summary, node, names):
+                    if self._search_call(summary, node, code):
                         uses.append(node)
+                elif type(node) is ast.keyword and node.arg in ("default_factory", "factory"):
+                    self._search_call(summary, ast.Call(node.value, [], []), code)
                 elif type(node) in (ast.Name, ast.Attribute):
                     value = names.value_of(node)
                     if is_counter_at(node, value, names):
-                        if node not in asides_in(nodes, variables):
+                        if node not in asides_in(nodes, code.variables):
                             uses.append(node)
                     elif value is None:
-                        if type(node) is ast.Attribute and node.attr in self._members and root_of(node) in variables:
-                            self._search_property(summary, node, names)
+                        if type(node) is ast.Attribute and type(node.ctx) is ast.Load:
+                            self._search_member(summary, node, calls.get(node), code)
                     elif is_local(value) or (is_chance(value) and not is_seeded):
                         uses.append(node)
                     else:
-                        self._search_value(summary, node, value)
+                        self._search_value(summary, node, value, calls.get(node), code)
             except Exception as error:  # as in `Files.attempt`
                 self._files.warn(f"`{ast.unparse(node)}`", error)
         unread = unread_in(nodes) if uses else ()
         summary.uses += [names.place_of(each) for each in uses if each not in unread]
 
-    def _search_value(self, summary: _Summary, node: ast.Name | ast.Attribute, value: object) -> None:
+    def _search_value(
+        self, summary: _Summary, node: ast.Name | ast.Attribute, value: object, call: ast.Call | None, code: _Code
+    ) -> None:
         name = last_name_of(node)
         if name.isupper() and is_constant(value):
             summary.constants[name] = repr(in_order(value))
         elif not (value is SELF or isinstance(value, type | ModuleType)):
-            self._follow(summary, value, isinstance(node, ast.Attribute) and hasattr(self._files.state, name))
+            base = code.names.value_of(node.value) if isinstance(node, ast.Attribute) else None
+            kind = self._files.state if base is SELF else base
+            if isinstance(kind, type):
+                member = found if type(found := inspect.getattr_static(kind, name, None)) in _METHODS else value
+                self._follow(summary, member, kind, call, code, is_bound=base is SELF or type(member) is classmethod)
+            else:
+                self._follow(summary, value, None, call, code, is_bound=inspect.ismethod(value))
 
-    def _search_call(self, summary: _Summary, call: ast.Call, names: Namespace) -> bool:
+    def _search_call(self, summary: _Summary, call: ast.Call, code: _Code) -> bool:
         """Returns whether the call itself asks the clock or chance."""
-        called = names.value_of(call.func)
+        called = code.names.value_of(call.func.value if isinstance(call.func, ast.Subscript) else call.func)
         has_stars = any(isinstance(each, ast.Starred) for each in call.args)
         if not has_stars and is_local_call(called, len(call.args) + len(call.keywords)):
             return True
         if isinstance(called, type):
-            self._search_record(summary, called, call)
-        elif called is None and isinstance(call.func, ast.Attribute) and call.func.attr not in _BUILTIN_METHODS:
-            # The class of the object is unknown, so only a name that a single record has is sure.
-            methods = set(filter(is_function, self._members.get(call.func.attr, ())))
-            if len(methods) == 1:
-                self._follow(summary, methods.pop())
+            self._search_record(summary, called, call, code)
+        elif call.args and (name := last_name_of(call.func)) in _REBUILDERS and not self._function_in(called):
+            kinds = (
+                code.types.of(call.args[0]) if name in ("replace", "evolve") else [getattr(called, "__self__", None)]
+            )
+            for kind in filter(code.types.is_own, kinds if inspect.isroutine(called) else ()):
+                self._search_record(summary, kind_of(kind), ast.Call(call.func, [ast.Starred(call.args[0])]), code)
         return False
 
-    def _search_property(self, summary: _Summary, node: ast.Attribute, names: Namespace) -> None:
-        """The class of the object is unknown, so no other class in sight may have an attribute of that name."""
-        found = self._members[node.attr]
-        if type(found[0]) is property and isinstance(node.ctx, ast.Load) and names.value_of(node.value) is not SELF:
-            values = [*names.names.values()]
-            modules = [each for each in values if type(each) is ModuleType and self._files.module(each.__name__)]
-            values += [value for each in modules for value in vars(each).values()]
-            kinds = [each for each in values if issubclass(type(each), type) and each is not self._files.state]
-            others = [*found, *(self._attribute_of(each, node.attr, found[0]) for each in kinds)]
-            if all(each is found[0] for each in others) and node.attr not in _BUILTIN_ATTRIBUTES:
-                self._follow(summary, found[0])
+    def _search_member(self, summary: _Summary, node: ast.Attribute, call: ast.Call | None, code: _Code) -> None:
+        """Searches a method or a property of an object."""
+        methods, is_sure = self._methods_at(node, call, code)
+        for kind, method in methods:
+            self._follow(summary, method, kind, call, code, is_vouched_for=is_sure and call in code.asides)
+        is_of_variable = not is_sure and root_of(node) in code.variables
+        if is_of_variable and (found := self._members.property_at(node, code.names)):
+            self._follow(summary, found, None, None, code)
 
-    def _attribute_of(self, kind: type, name: str, missing: object) -> Any:
-        """Also finds an attribute that only the constructor sets."""
-        start = getattr(inspect.getattr_static(kind, "__init__", None), "__code__", None)
-        is_set = kind not in self._records and name in getattr(start, "co_names", ())
-        return None if is_set else _members_of(kind).get(name, missing)
+    def _methods_at(self, node: ast.Attribute, call: ast.Call | None, code: _Code) -> tuple[list[Member], bool]:
+        """Returns the own methods that an attribute may stand for, and whether the type of its object is known."""
+        if path_of(getattr(node.value, "func", node)) == ("super",) and code.call and code.call.owner:
+            members, is_sure = inherited(code.call.owner, code.names.names.get("__class__"), node.attr), True
+        else:
+            members, is_sure = self._members.named(node.attr, code.types.of(node.value), call)
+        return [each for each in members if type(each[1]) in _METHODS and self._function_in(each[1])], is_sure
 
-    def _follow(self, summary: _Summary, value: Any, is_of_state: bool = False, is_vouched_for: bool = False) -> None:
-        if function := self._function_in(value):
-            is_vouched_for |= getattr(value, "is_vouched_for", False)
-            summary.calls.append(_Call(function, is_of_state, is_vouched_for))
+    def _has_effect(self, call: ast.Call, code: _Code) -> bool:
+        """Returns whether a call is that of own code which changes a field, or the object whose method it is."""
+        called = call.func
+        if isinstance(called, ast.Attribute):
+            for _, method in self._methods_at(called, call, code)[0]:
+                function = self._function_in(method)
+                source = self._files.function_of(function) if function else None
+                if source and "self" in changed_in(source.without(reports_in(source))):
+                    return True
+        return code.names.value_of(getattr(called, "value", called)) is not SELF and self._changes_a_field(
+            call, code.names
+        )
+
+    def _follow(
+        self,
+        summary: _Summary,
+        value: Any,
+        owner: type | None,
+        call: ast.Call | None,
+        code: _Code,
+        *,
+        is_bound: bool = True,
+        is_vouched_for: bool = False,
+    ) -> None:
+        if not (function := self._function_in(value)):
+            return
+        is_static = type(value) is staticmethod
+        given = code.given_by(call, _parameters_of(function)[is_bound and not is_static :])
+        is_of_global = call is not None and code.names.is_instance(getattr(call.func, "value", call))
+        if code.call and owner is code.call.owner:  # a constructor may leave its fallbacks to a method
+            given |= {each for each in code.call.given if each.startswith(".")}
+            is_of_global |= code.call.is_of_global
+        is_vouched_for |= getattr(value, "is_vouched_for", False)
+        summary.calls.append(_Call(function, None if is_static else owner, given, is_of_global, is_vouched_for))
 
     def _function_in(self, value: Any) -> FunctionType | None:
         """Returns the function of a method, a property or another command, if it is the user's."""
@@ -274,7 +347,7 @@ class Search:
             if is_stored or issubclass(type(value), dict | list | set | deque):
                 return False
             is_record = self._files.is_own(kind) and not issubclass(kind, Enum)
-            for each in _members_of(kind).values() if is_record else [names.value_of(node)]:
+            for each in members_of(kind).values() if is_record else [names.value_of(node)]:
                 is_code = issubclass(type(each), property | classmethod) or callable(each)
                 if is_code and (function := self._function_in(each)) and not self._is_harmless_function(function):
                     return False
@@ -292,9 +365,10 @@ class Search:
 
     # ------------------------------------------------------------------ records
 
-    def _search_record(self, summary: _Summary, kind: type, call: ast.Call) -> None:
-        """Searches the defaults of a class whose value a call does not give, and its constructor."""
-        bases = [each for each in reversed(kind.__mro__) if self._files.is_own(each)]
+    def _search_record(self, summary: _Summary, kind: type, call: ast.Call, code: _Code) -> None:
+        """Searches the defaults of a class whose value a call does not give, and its constructors."""
+        if not (bases := [each for each in reversed(kind.__mro__) if self._files.is_own(each)]):
+            return
         fields: dict[str, tuple[ast.expr | None, type]] = {}
         for base in bases:
             found = self._files.class_of(base)
@@ -306,20 +380,31 @@ class Search:
                 if _gives(call, kind, name, default):
                     continue
                 summary.defaults.add(default)
-                self._search(summary, walk([default]), self._namespace(vars(sys.modules.get(base.__module__, sys))))
-        if bases and not issubclass(kind, BaseException):
-            # With arguments, a fallback such as `self.id = id or uuid4()` may never be reached.
-            for name in ("__init__", "__post_init__"):
-                method = inspect.getattr_static(kind, name, None)
-                self._follow(summary, method, is_vouched_for=bool(call.args or call.keywords))
+                names = self._namespace(vars(sys.modules.get(base.__module__, sys)))
+                self._search(summary, _Code(walk([default]), names, self._inference(names), missing=code.missing))
+        if issubclass(kind, BaseException | Enum):
+            return
+        parameters = _parameters_of(kind)
+        passed = [*(each.name for each in parameters[: len(call.args)]), *(each.arg or "" for each in call.keywords)]
+        if "" in passed or any(isinstance(each, ast.Starred) for each in call.args):
+            passed = [each.name for each in parameters]
+        given = field_names_of(kind, code.given_by(call, parameters))
+        given |= {f".{each}" for each in given}
+        for method, field in constructors_of(kind, field_names_of(kind, passed)):
+            if (type(method) in _METHODS or inspect.ismethod(method)) and (function := self._function_in(method)):
+                is_method = inspect.ismethod(method) or not field
+                values = [each.name for each in _parameters_of(function)[is_method:][:1] if field in given]
+                owner = kind if is_method else None
+                # The constructor that attrs generates names each default, also one that the call replaces.
+                is_aside = call in code.asides or function.__code__.co_filename.startswith("<attrs")
+                summary.calls.append(_Call(function, owner, given.union(values), False, is_aside))
 
 
-def _members_of(kind: type) -> dict[str, Any]:
-    """Returns the attributes of a class and of its bases. A field without a value is None."""
-    members: dict[str, Any] = {}
-    for base in reversed(kind.__mro__[:-1]):
-        members |= dict.fromkeys(own_annotations(base)) | dict(vars(base))
-    return members
+def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
+    try:
+        return list(signature_of(function).parameters.values())
+    except ValueError:  # a constructor that is not written in Python
+        return []
 
 
 def _gives(call: ast.Call, kind: type, name: str, default: ast.expr) -> bool:
@@ -328,7 +413,7 @@ def _gives(call: ast.Call, kind: type, name: str, default: ast.expr) -> bool:
     given = [each.arg for each in call.keywords]
     if call.args:
         try:
-            given += list(inspect.signature(kind).parameters)[: len(call.args)]
+            given += list(signature_of(kind).parameters)[: len(call.args)]
         except ValueError:  # the constructor is not written in Python
             return True
     has_stars = any(isinstance(each, ast.Starred) for each in call.args)
