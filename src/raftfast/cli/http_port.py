@@ -16,9 +16,9 @@ from prometheus_client import CollectorRegistry, make_wsgi_app
 from raftfast.errors import NodeClosed
 from raftfast.metrics import NodeCollector, look_at
 from raftfast.node import Node
-from raftfast.valkey.governor import Governor
+lazy from raftfast.valkey.governor import Governor
 
-from .governed_metrics import GovernedCollector
+lazy from .governed_metrics import GovernedCollector
 
 
 class _HttpServer(ThreadingMixIn, WSGIServer):

@@ -33,6 +33,7 @@ _OF_EACH_NODE = (
 _OF_TYPED_STATE = (
     "_ast_unparse",  # `ast.unparse`, also for the text of a hint
     "_strptime",  # `datetime.strptime`
+    "importlib.resources._adapters",  # `zoneinfo` looks for a zone in the package `tzdata`
 )
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import multiprocessing
 import os
 import signal
 import sys
@@ -41,6 +40,8 @@ def is_server() -> bool:
 
 def _is_hypercorn_worker() -> bool:
     """Hypercorn stops its workers by an event of `multiprocessing`, so they have no handler for SIGTERM."""
+    if (multiprocessing := sys.modules.get("multiprocessing")) is None:
+        return False
     process = multiprocessing.current_process()
     module = getattr(getattr(process, "_target", None), "__module__", None) or ""
     return module.startswith("hypercorn.") and process.pid == os.getpid()
