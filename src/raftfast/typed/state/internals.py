@@ -2,11 +2,11 @@
 
 import asyncio
 import functools
+import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable
 from dataclasses import dataclass
-from threading import get_ident as ident_before_patch
 from typing import Any, Protocol
 
 from raftfast.errors import (
@@ -135,7 +135,10 @@ class StateInternals(dispatch.Executor):
         if self.applying == threading.get_ident():
             return True
         # Compiled code notes the system's thread. All of gevent's threads share it, but each has its own context.
-        return self.applying == ident_before_patch() and IS_UPDATING_STATE.get()
+        gevent = sys.modules.get("gevent.monkey")
+        if gevent is None or not IS_UPDATING_STATE.get():
+            return False
+        return bool(self.applying == gevent.get_original("_thread", "get_ident")())
 
     def _plain_call(self, verb: str) -> str:
         """Returns what a command must write in place of `self.verb()`, or of `super().verb()`."""
