@@ -268,6 +268,24 @@ async def test_method_of_before_is_no_other_code_even_after_a_rollback(release, 
         assert all(has_code(node) and not node._member().sessions.unconfirmed[0] for node in made.members)
 
 
+async def test_edit_that_copies_a_shared_list_is_repaired(release, tmp_path) -> None:
+    more = """
+    rows: list[list[int]]
+
+    @raftfast.command
+    def plan(self) -> None:
+        seats = [1]
+        self.rows += [seats, %s]
+"""
+    first = release("first", more % "seats")
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        node = await update(made, 0, release("first", more % "list(seats)"))
+        await made.members[1].state.plan()
+        await until(lambda: repairs(made) and node.ready)
+        assert node.state.rows[0] is node.state.rows[1]
+
+
 async def test_vouched_replay_puts_the_new_code_in_force(release, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("raftfast.runtime.divergence.changed_code.CodeWatch._store", lambda *args: None)
     first, upper = release("first"), release("upper")

@@ -87,7 +87,7 @@ class Code:
 
     compared_state: ComparedState | None = None
     """Takes the place of the machine's method, with two flags. A *loose* state has no order of keys. A *brief* one may
-    lack what these commands can't change.
+    lack what these commands can't change, and has what only an edit should change: which objects are shared.
     """
 
     make_spare: Callable[[], Spare] | None = None

@@ -34,6 +34,9 @@ _PLAIN_CONTAINERS = frozenset((dict, list, tuple, set, frozenset))
 MAX_NESTING = 100
 """The depth of a described value. Each level takes two of JSON."""
 
+IS_CONSTANT = "is_constant"
+"""The key that marks the description of a constant of the program, or of a restored copy of one."""
+
 NO_DATA: Any = object()
 """Stands for an attribute that can't be described, such as a lock."""
 
@@ -105,6 +108,11 @@ class Describer:
         except Undescribable, RuntimeError:  # a local read may fill a cache meanwhile
             self._forget(count)
             return NO_DATA
+
+    def mark(self, constants: dict[int, Any]) -> None:
+        """Marks the descriptions so far of these objects, which are given by their `id`."""
+        for key in self._seen.keys() & constants.keys():
+            self._seen[key][1][IS_CONSTANT] = True
 
     def _forget(self, count: int) -> None:
         """Keeps so many of the values that it has seen."""

@@ -20,7 +20,7 @@ from raftfast.typed.values.shapes import ABSENT, DictLike, Malformed, Unreadable
 from raftfast.typed.values.walk_kinds import SCALARS, Kind
 
 from .classes import Classes, can_make
-from .describing import BASES, Factory, base_of
+from .describing import BASES, IS_CONSTANT, Factory, base_of
 from .linking import Linker, Pending, refill, with_content
 from .outlines import attributes_of, outline_of, part_of, possible
 from .parts import with_parts
@@ -69,6 +69,11 @@ class DetailReader:
         """Those in the present description that a hash may read. They are set before the linker hashes."""
         self.items: dict[str, list[list[Any]]] = {}
         """The position, the key if any, and the value of each item that the caller must still add to its field."""
+        self._constants: list[Any] = []
+
+    def constants(self) -> dict[int, Any]:
+        """Returns by `id` the values that stand for a constant of the program that has written them."""
+        return {id(each): each for each in map(_final, self._constants)}
 
     def apply(self, details: list[Any]) -> None:
         """Applies stored details, once. Raises Unreadable."""
@@ -101,6 +106,8 @@ class DetailReader:
             # The writer looks at a shared record only in its first place, so it misses the attributes in the others.
             if self._later_places.isdisjoint(repr(path[: at + 1]) for at in range(len(path))):
                 self._attributes.append((value, *data, ABSENT))
+        elif kind == "constant":
+            self._constants.append(value)
         elif kind == "keys":
             outline = self._outline_at(path)
             hint = part_of(outline, value, None, is_key=isinstance(value, dict | frozendict | DictLike))
@@ -399,6 +406,8 @@ class DetailReader:
             self._open.add(description["number"])
 
     def _closed(self, description: dict[str, Any], value: Any) -> Any:
+        if IS_CONSTANT in description:
+            self._constants.append(value)
         if "number" in description:
             number = description["number"]
             self._numbered[number] = value

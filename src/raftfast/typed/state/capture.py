@@ -44,8 +44,19 @@ class FieldCapture:
     From `since.LINKED_RECORDS` on, the same holds for a value that `sieve` calls swollen.
     """
 
-    def __init__(self, forms: dict[str, Form], values: dict[str, Any], classes: Classes, level: int) -> None:
+    _covers_sharing = False
+
+    def __init__(
+        self,
+        forms: dict[str, Form],
+        values: dict[str, Any],
+        classes: Classes,
+        level: int,
+        copies: dict[int, Any] | None = None,
+    ) -> None:
+        """`copies` is `ClusterSchema.constant_copies`."""
         self._forms = forms
+        self._copies = copies or {}
         self._level = level
         self._sifts = level >= since.LINKED_RECORDS
         self._values = values
@@ -57,11 +68,6 @@ class FieldCapture:
         """Has all these objects by key instead, if each key is its own step."""
         self._wrong_items: dict[str, list[tuple[Any, ...]]] = {}
         self._wrong_fields: list[str] = []
-
-    @staticmethod
-    def form_for(form: Form) -> Form:
-        """Takes the form that a field has in snapshots, and returns the one to pass to this class."""
-        return form
 
     def parts(self, name: str) -> Iterable[Part] | None:
         """Returns the text of a field, or None if it has none."""
@@ -129,7 +135,7 @@ class FieldCapture:
 
         With `only_wrong`, it has just the values that they leave out.
         """
-        found = walk.Walk(self._ranges)
+        found = walk.Walk(self._ranges, splits_immutable=self._covers_sharing)
         for name, form in () if only_wrong else self._forms.items():
             outline = outline_at(form.shape, self._level)
             if name in self._objects:
@@ -149,6 +155,9 @@ class FieldCapture:
         for name, items in self._wrong_items.items():
             if found.first.get(id(self._values[name]), (name,)) == (name,):
                 details.add_items(name, outline_of(self._forms[name].shape), items)
+        if self._level >= since.COMPARED_SHARING:
+            details.mark(constants)
+            details.mark(self._copies)
         details.describe_attributes()
         return details
 
@@ -156,11 +165,11 @@ class FieldCapture:
 class DigestCapture(FieldCapture):
     """Gives the parts that a digest covers. Nobody can read them again."""
 
-    _is_loose = False
-
-    @staticmethod
-    def form_for(form: Form) -> Form:
-        return form.compared()
+    def __init__(self, *args: Any, is_loose: bool, covers_sharing: bool) -> None:
+        """Takes the arguments of the base class first. It covers sharing only from `since.COMPARED_SHARING` on."""
+        super().__init__(*args)
+        self._is_loose = is_loose
+        self._covers_sharing = covers_sharing and self._level >= since.COMPARED_SHARING
 
     def parts(self, name: str) -> Iterable[Part] | None:
         form, parts = self._forms[name], super().parts(name)
@@ -176,12 +185,8 @@ class DigestCapture(FieldCapture):
 
     def _checksum(self, details: Details) -> Iterator[bytes]:
         yield b"=%d" % (details.loose_checksum() if self._is_loose else details.finish()[0] or 0)
-
-
-class LooseDigestCapture(DigestCapture):
-    """Also leaves out the order of keys."""
-
-    _is_loose = True
+        if self._covers_sharing and (sharing := (yield from details.sharing_checksum(is_loose=self._is_loose))):
+            yield b"&%d" % sharing
 
 
 def can_keep(field: Any, refused: Refused, classes: Classes, level: int) -> bool:
@@ -225,10 +230,15 @@ def without_mark(pieces: Iterable[bytes]) -> Iterator[bytes]:
     return (bytes(piece).replace(_MARK, b"", 1) for piece in pieces)
 
 
-def apply_details(forms: dict[str, Form], values: dict[str, Any], details: list[Any], classes: Classes) -> None:
-    """Applies parsed details to fields that nobody reads yet. Raises Unreadable."""
+def apply_details(
+    forms: dict[str, Form], values: dict[str, Any], details: list[Any], classes: Classes
+) -> dict[int, Any]:
+    """Applies parsed details to fields that nobody reads yet. Raises Unreadable.
+
+    Returns by `id` the values that they mark as constants.
+    """
     if not details:
-        return
+        return {}
     large = {name: form for name, form in forms.items() if isinstance(form, LargeForm)}
     for name, form in large.items():
         if not isinstance(values.get(name), Editor):
@@ -244,6 +254,7 @@ def apply_details(forms: dict[str, Form], values: dict[str, Any], details: list[
             _insert(values[name], items)
     for name, form in large.items():
         values[name] = form.finish(values[name], reader.items.get(name, []))
+    return reader.constants()
 
 
 def _insert(container: Any, wrong: list[list[Any]]) -> None:

@@ -4,7 +4,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftfast.typed.details.classes import Classes
 from raftfast.typed.large_dict.form import LargeForm
@@ -21,6 +21,15 @@ from .collector import only_young_collections
 _log = logging.getLogger("raftfast.node")
 
 
+class Context(NamedTuple):
+    """What a conversion needs of the state's schema."""
+
+    classes_for: Callable[..., Classes]
+    constants: dict[int, Any]
+    constant_copies: dict[int, Any]
+    """The conversion adds those that it makes."""
+
+
 class Conversion:
     """Writes fields for the old program, and reads them again for the new one."""
 
@@ -30,20 +39,19 @@ class Conversion:
         changed: dict[str, tuple[Form, Form]],
         level: int,
         forms: dict[str, Form],
-        context: tuple[Callable[..., Classes], dict[int, Any]],
+        context: Context,
         *,
         splits: bool = False,
     ) -> None:
         """`changed` has the old and the new form of each field to convert, and `forms` the new form of all.
 
-        `context` has `Plan.classes_for`, and the constants of the program.
         If it `splits`, the fields lose their details first, as in a snapshot below `since.KEPT_OBJECTS`.
         """
         self._values = values
         self._changed = changed
         self._level = level
         self._forms = forms
-        self._classes_for, self._constants = context
+        self._classes_for, self._constants, self._copies = context
         self._splits = splits
         self._large_to_split = [each for each in values.values() if splits and type(each) is LargeDict]
         self._lock = threading.Lock()
@@ -71,7 +79,7 @@ class Conversion:
         """Converts the fields that have details or share an object. They replace the present ones together."""
         old = self._forms | {name: form for name, (form, _) in self._changed.items()}
         classes = self._classes_for(old.values(), self._level, prefers_known=self._level >= since.RESET_DETAILS)
-        capture = FieldCapture(old, self._values, classes, self._level)
+        capture = FieldCapture(old, self._values, classes, self._level, self._copies)
         try:
             texts = {name: None if (parts := capture.parts(name)) is None else list(parts) for name in sorted(old)}
             details = capture.details(self._constants, only_wrong=self._splits)
@@ -86,7 +94,7 @@ class Conversion:
                 if (text := texts.pop(name)) is not None
             }
             forms = {name: self._forms[name] for name in names}
-            apply_details(forms, new, stored, self._classes_for(self._forms.values()))
+            self._copies.update(apply_details(forms, new, stored, self._classes_for(self._forms.values())))
         except (TypeError, ValueError) as error:  # a value of no supported type stays until a command replaces it
             _log.warning("an update can't keep the shared objects of the state: %s", error)
             return

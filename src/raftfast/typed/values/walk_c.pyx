@@ -80,13 +80,13 @@ cdef class Walk:
     cdef readonly dict first, deriving
     cdef readonly list shared, odd, keyed, attributes
     cdef readonly bint has_objects, has_stopped
-    cdef bint stops_early
+    cdef bint stops_early, splits_immutable
     cdef dict ranges
     cdef list copies
     cdef set in_keys
     cdef bint is_unchecked, is_busy, is_deep
     cdef long long opened
-    cdef int in_key, in_deriving, depth
+    cdef int in_key, in_deriving, in_split, depth
     cdef unsigned int seen
     cdef tuple start
     """The path of the value at which the walk began."""
@@ -94,8 +94,9 @@ cdef class Walk:
     """The further steps. For NULL, `numbers` has an index, or the complement of a position."""
     cdef Py_ssize_t numbers[MAX_STEPS]
 
-    def __cinit__(self, dict ranges=None, *, bint stops_early=False):
+    def __cinit__(self, dict ranges=None, *, bint stops_early=False, bint splits_immutable=False):
         self.stops_early = stops_early
+        self.splits_immutable = splits_immutable
         self.ranges = ranges or None
         self.reset()
 
@@ -111,7 +112,7 @@ cdef class Walk:
             raise RuntimeError("a walk can't begin inside itself")
         self.is_busy = True
         self.start = path
-        self.depth = self.in_key = self.in_deriving = 0
+        self.depth = self.in_key = self.in_deriving = self.in_split = 0
         self.is_unchecked = self.has_stopped = False
         return 0
 
@@ -263,8 +264,14 @@ cdef class Walk:
             return self.note_odd(outline, value) if chosen is None else self.look(<Outline?>chosen, value, is_held)
         if outline.kind < CLOSED:
             return False if self.is_exact(outline, value) else self.note_odd(outline, value)
+        is_held = is_held or self.in_split > 0
         if is_held and self.in_key:
             return self.look_into_key(outline, value)
+        if self.splits_immutable and is_held and not outline.is_mutable:
+            self.in_split += 1
+            found = self.look_into(outline, value)
+            self.in_split -= 1
+            return found
         if not is_held or outline.cls is frozenset:
             return self.look_into(outline, value)
         key = id_of(value)

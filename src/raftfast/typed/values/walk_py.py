@@ -71,9 +71,16 @@ class Outline:
 class Walk:
     """Looks once at each part of some values. They must not change meanwhile, and may have any type."""
 
-    def __init__(self, ranges: Ranges | None = None, *, stops_early: bool = False) -> None:
-        """If it `stops_early`, it opens nothing more after a shared value, or one that is deeper than `SAFE_DEPTH`."""
+    def __init__(
+        self, ranges: Ranges | None = None, *, stops_early: bool = False, splits_immutable: bool = False
+    ) -> None:
+        """If it `stops_early`, it opens nothing more after a shared value, or one that is deeper than `SAFE_DEPTH`.
+
+        If it `splits_immutable`, it opens an immutable value in each place. Only its mutable parts count as shared.
+        """
         self._stops_early = stops_early
+        self._splits_immutable = splits_immutable
+        self._in_split = 0
         self._ranges = ranges or {}
         self._path: list[Any] = []
         self._in_key = 0
@@ -216,8 +223,14 @@ class Walk:
                 return self._note_odd(outline, value)
             self._is_unchecked |= type(value) is int and not -_MAX_INT <= value < _MAX_INT
             return False
+        is_held = is_held or self._in_split > 0
         if is_held and self._in_key:
             return self._look_into_key(outline, value)
+        if self._splits_immutable and is_held and not outline.is_mutable:
+            self._in_split += 1
+            found = self._look_into(outline, value)
+            self._in_split -= 1
+            return found
         is_held = is_held and outline.cls is not frozenset
         if is_held:
             if id(value) in self.first:
