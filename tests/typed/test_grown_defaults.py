@@ -81,7 +81,7 @@ def with_record(*theme: Any) -> type[State]:
     fields = [("theme", theme[0], field(default_factory=lambda: theme[1]))] if theme else []
     page = make_dataclass("Page", [("title", str, ""), *fields])
 
-    class Site(State):
+    class Site(State, version=1 if theme else 2):
         pages: list[page]
 
         if theme:

@@ -37,8 +37,8 @@ class NewOpen(New, extra="allow"):
     pass
 
 
-def flags_of(container: Any, record: Any, **filled: str) -> type[State]:
-    class Flags(State):
+def flags_of(container: Any, record: Any, version: int = 1, **filled: str) -> type[State]:
+    class Flags(State, version=version):
         flags: container[str, record]
 
         @command
@@ -194,11 +194,11 @@ def test_member_that_replays_several_agreements_equals_the_others(container: Any
         owner: str = ""
 
     members = Members(flags_of(container, Plain))
-    for key, record in zip("abc", (New, Plain, New), strict=True):
+    for key, record, version in ("a", New, 1), ("b", Plain, 2), ("c", New, 2):
         for member in members[1:]:
             member.compact()
         for member in members:
-            member.restart(flags_of(container, record))
+            member.restart(flags_of(container, record, version))
         members.agree()
         members.call(members[0], "fill", key)
     members.assert_equal()

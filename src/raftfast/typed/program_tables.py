@@ -1,7 +1,7 @@
 """The tables in which a cluster keeps the programs of its members, and the one that it has agreed on."""
 
 from .containers.tables.tables import Item, Tables
-from .state.program import Program, lacked_names
+from .state.program import Program, lacks_fields_set
 
 VERSIONS = "versions"
 """The table with the program that each member has published."""
@@ -29,8 +29,8 @@ def _program_text(row: Item) -> str:
     return text if text.startswith("{") else ""
 
 
-def lacked_fields(tables: Tables) -> dict[str, frozenset[str]]:
-    """Returns the names of the agreed fields that each member's published program does not store, by its id."""
+def all_store_fields_set(tables: Tables) -> bool:
+    """Returns False while a member has published a program that replaces a stored pydantic model."""
     agreed = tables.table(PROGRAM).get(AGREED)
-    texts = ((node_id, _program_text(row)) for node_id, row in tables.table(VERSIONS).items())
-    return {node_id: lacked_names(agreed.text, text) for node_id, text in texts if agreed and text}
+    texts = filter(None, map(_program_text, tables.table(VERSIONS).values()))
+    return agreed is None or not any(lacks_fields_set(text, agreed.text) for text in texts)

@@ -97,6 +97,7 @@ class TypedSnapshots:
                 schema.use(agreed_in(rows.tables.get(PROGRAM, {})))
                 if type(own).restore is State.restore:
                     new_own = NewFields(own, self._own_size.measured(of_own), schema)
+                    self._own.check_records(schema, schema.agreed, schema.level)
                     self._own_records.check_fields(new_own.values)
                 else:
                     first_of_own, of_own = _peek(of_own, 1)

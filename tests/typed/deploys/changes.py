@@ -291,6 +291,7 @@ def other_library(rng: Random, release: Release) -> None:
     has_defaults = any(each.default is not NoDefault.REQUIRED for each in release.records[name].values())
     if has_defaults and "TypedDict" in (library, release.libraries[name]):
         raise Impossible  # the fields would not be the same
+    release.version += release.libraries[name] == "pydantic" != library  # it drops `model_fields_set`
     release.libraries[name] = library
 
 

@@ -285,8 +285,6 @@ class History:
         current = service.runs[first]
         release = pick(self._rng, self._releases[self._oldest : current.number][-2:])
         for at in [first] if self._rng.random() < 0.7 else [at for at in MEMBERS if service.runs[at] is current]:
-            if service.model.may_diverge(release):
-                raise Impossible
             why = "rollback after the agreement" if service.model.is_ahead_of(release) else "rollback"
             await self._restart(why, at, release)
             await service.check(at)

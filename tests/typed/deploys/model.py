@@ -100,7 +100,7 @@ class Model:
             return False
         if release.version < self.agreed.version or not self.state.keys() <= release.fields.keys():
             return True
-        return not (self._fits(release) or self.may_diverge(release))
+        return not (self._fits(release) or self.stores_less(release))
 
     def _fits(self, release: Release) -> bool:
         return release.holds_fields(self.state, release.fields, self.recorded.fields, self.recorded.records)
@@ -119,16 +119,16 @@ class Model:
         is_caller_ahead = caller.number > self.agreed.number and caller.program != self.agreed.program
         return is_caller_ahead and self.is_ahead_of(member)
 
-    def may_diverge(self, release: Release) -> bool:
-        """Returns whether the manual warns against a rollback to this release, although it may start."""
+    def stores_less(self, release: Release) -> bool:
+        """Returns whether no member may run this release, because a record lacks a field. A client may."""
         agreed = self.agreed
-        has_written_field = not having_use(agreed.records["Item"], Use.WRITTEN).keys() <= release.records["Item"].keys()
-        has_changed_model = any(
-            release.libraries[name] != "pydantic" or release.records[name].keys() != agreed.records[name].keys()
-            for name in agreed.names_in(agreed.fields.values())
-            if agreed.libraries.get(name) == "pydantic"
+        stored = agreed.names_in(agreed.fields.values()) & release.names_in(release.fields.values())
+        lacks_field = any(
+            not agreed.records[name].keys() <= release.records[name].keys()
+            or agreed.libraries[name] == "pydantic" != release.libraries[name]
+            for name in stored & agreed.records.keys()
         )
-        return self.is_ahead_of(release) and (has_written_field or has_changed_model or self._lacks_zone(release))
+        return self.is_ahead_of(release) and (lacks_field or self._lacks_zone(release))
 
 
 def _counted(values: dict[str, Value], fields: Fields) -> int:

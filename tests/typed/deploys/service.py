@@ -99,7 +99,8 @@ class Service:
     def _check_stop(self, at: int, release: Release, error: BaseException) -> None:
         self._note("old client stops" if at == CLIENT else "old member stops", at, release, repr(error))
         is_refusal = isinstance(error, InvariantViolation | SnapshotError | StorageError)
-        if not (is_refusal and (self.model.may_stop(release) or self._lacks_first_field(release, error))):
+        may_stop = self.model.may_stop(release) or (at != CLIENT and self.model.stores_less(release))
+        if not (is_refusal and (may_stop or self._lacks_first_field(release, error))):
             raise AssertionError(f"node {at} can't run {release}: {error!r}") from error
 
     def _lacks_first_field(self, release: Release, error: BaseException) -> bool:
@@ -258,6 +259,7 @@ class Service:
             who = f"node {at} with {self.runs[at]}, in a cluster that has agreed on {self.model.agreed}"
             assert self._has_agreed(at, self.model.agreed), f"{who}, has another agreed program"
             assert not self.model.must_stop(self.runs[at]), f"{who}, has not stopped"
+            assert at == CLIENT or not self.model.stores_less(self.runs[at]), f"{who}, would lose values"
             differences = list(self._differences(at, self.model))
             assert not differences, f"{who}: {differences[0]}"
 

@@ -85,10 +85,6 @@ class Doubt:
         """When a verdict first showed that this member differs. Infinite if the last one did not."""
         self.backup = ""
         """The file with the state that the last repair has replaced."""
-        self.fuller_members: Callable[[], list[str]] = list
-        """Returns the members that store fields which this one's program lacks, as after a rollback."""
-        self._needed_since = 0.0
-        """Since when a member has needed a snapshot that one of those should send."""
         self.on_code_accepted: Callable[[], None] = lambda: None
         """Called when a doubt about changed commands has ended, before they apply an entry."""
         self._cause = Cause.VERDICT
@@ -274,19 +270,5 @@ class Doubt:
         if leadership is None or self._raft.doubt:
             return bool(self._raft.doubt)
         if self.differs_since == math.inf:
-            return bool(self.better_senders(now))
+            return False
         return not self._is_over(max(leadership.elected_at, self.differs_since), now)
-
-    def better_senders(self, now: float) -> list[str]:
-        """Returns the `fuller_members` to which this leader should hand over, because somebody needs a snapshot."""
-        leadership = self._raft.leadership
-        if leadership is None:
-            return []
-        needy = [peer for peer, it in leadership.peers.items() if it.state is ProgressState.SNAPSHOT and it.linked]
-        if self._requests:
-            needy += self._open_requests(now)
-        if not needy:
-            self._needed_since = now
-        if not needy or self._is_over(max(leadership.elected_at, self._needed_since), now):
-            return []
-        return [each for each in self.fuller_members() if each not in needy and self._raft.may_lead_next(each)]

@@ -109,10 +109,6 @@ class Code:
         """Returns whether this process runs the program on which its cluster has agreed."""
         return True
 
-    def fuller_members(self, node_id: str) -> list[str]:
-        """Returns the members that store all fields of the agreed program, if this one does not."""
-        return []
-
 
 class Files(Protocol):
     """The files in a member's folder. The calls block, and raise OSError or StorageError."""

@@ -101,6 +101,16 @@ def _common_tree(own: str, other: str, name: str, *, as_other: bool) -> Tree:
     return unlinked(_Intersection({}, as_other=as_other).of(linked(json.loads(own)), linked(json.loads(other)), name))
 
 
+def lacked_paths(own: Tree, other: Tree, name: str) -> list[str]:
+    """Returns the paths of the fields that `other` stores and `own` does not, in the records that both have.
+
+    A `NotRequired` key counts if `own` would give it a default. Raises Changed, as `common_tree` does.
+    """
+    intersection = _Intersection({}, as_other=True)
+    intersection.of(linked(own), linked(other), name)
+    return intersection.lacked
+
+
 def closest(trees: Iterable[Tree], single: Tree) -> list[int]:
     """Returns the positions of the linked trees that can read `single` and have the most of it."""
     return list(_Intersection({}, as_other=True).largest([(tree, single) for tree in trees], ""))
@@ -115,6 +125,8 @@ class _Intersection:
         self._describes_other = as_other
         self._size = 0
         """The number of types and values in common so far."""
+        self.lacked: list[str] = []
+        """The result of `lacked_paths` so far."""
 
     def of(self, own: Tree, other: Tree, name: str) -> Tree:
         mine = head_of(own)
@@ -148,6 +160,9 @@ class _Intersection:
             for field in one.keys() - another.keys():
                 if len(one[field]) == 1:
                     raise Changed(f"{name}.{field} needs a default of its type, because stored data lacks it")
+        for field, (_, *default) in other.items():
+            if field not in own or (default == [NO_VALUE] and own[field][1:] not in ([], default)):
+                self.lacked.append(f"{name}.{field}")
         record = self._records[id(own), id(other)] = {}
         for field, (tree, *default) in own.items():
             if field in other:
@@ -176,12 +191,15 @@ class _Intersection:
         for at, (own, other) in enumerate(pairs):
             attempt = _Intersection(dict(self._records), as_other=self._describes_other)
             try:
-                found[at] = (attempt.of(own, other, name), attempt._size)
+                found[at] = (attempt.of(own, other, name), attempt._size, attempt.lacked)
             except Changed:
                 continue
-        size = max((size for _, size in found.values()), default=1)
+        size = max((size for _, size, _ in found.values()), default=1)
         self._size += size - 1
-        return {at: part for at, (part, its_size) in found.items() if its_size == size}
+        if found:
+            least = min([lacked for _, its_size, lacked in found.values() if its_size == size], key=len)
+            self.lacked += least
+        return {at: part for at, (part, its_size, _) in found.items() if its_size == size}
 
 
 def _called(tree: Tree) -> str:
