@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from raftfast.core.member.doubt import Doubt
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.runtime.divergence import referee
 from raftfast.runtime.divergence.edits import Edits as Holds
@@ -24,10 +25,10 @@ def test_episode_passes(episode: str) -> None:
     run(episode, 1)
 
 
-def assert_fails(episode: str) -> None:
+def assert_fails(episode: str, reason: str = "callers were told") -> None:
     with pytest.raises(SimulationFailure) as failure:
         run(episode, 8)
-    assert "callers were told" in failure.value.reason or "was not in force" in failure.value.reason
+    assert reason in failure.value.reason or "was not in force" in failure.value.reason
 
 
 def test_run_fails_if_outcomes_are_not_compared(monkeypatch) -> None:
@@ -38,6 +39,31 @@ def test_run_fails_if_outcomes_are_not_compared(monkeypatch) -> None:
 def test_run_fails_if_reads_do_not_wait(monkeypatch) -> None:
     monkeypatch.setattr(Holds, "_may_serve", lambda self, deadline: True)
     assert_fails("change")
+
+
+def test_run_fails_if_a_verdict_waits_for_no_voter(monkeypatch) -> None:
+    monkeypatch.setattr(Doubt, "may_have_answered", lambda self, voter, index: False)
+    assert_fails("change_loses_the_last_old_voter")
+
+
+def test_run_fails_if_a_verdict_waits_for_all_voters(monkeypatch) -> None:
+    monkeypatch.setattr(Doubt, "may_have_answered", lambda self, voter, index: True)
+    assert_fails("rewrite_with_a_dead_voter", "sound quorum")
+
+
+def test_run_fails_if_a_switch_counts_on_a_member_that_catches_up(monkeypatch) -> None:
+    def of_most_nodes(self, verdict, now):
+        nodes = self._code._node.simulation.nodes
+        return str(sorted(node.running.number for node in nodes)[len(nodes) // 2])
+
+    monkeypatch.setattr(referee.Referee, "wanted_source", of_most_nodes)
+    monkeypatch.setattr(Doubt, "may_have_answered", lambda self, voter, index: True)
+    assert_fails("rewrite_catches_up", "holds up")
+
+
+def test_run_fails_if_learners_get_no_notice(monkeypatch) -> None:
+    monkeypatch.setattr(Doubt, "_send_notice", lambda self, info, until: None)
+    assert_fails("change_with_learners")
 
 
 def test_run_fails_if_unconfirmed_states_outvote_others(monkeypatch) -> None:

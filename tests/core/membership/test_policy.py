@@ -125,3 +125,9 @@ def test_failovers(nodes: str, heard: dict[str, int], expected: str) -> None:
     replicas = {node_id: replace(seen.nodes[node_id], primary_id="b1") for node_id in seen.nodes if node_id in "c1 d1"}
     found = failovers(seen._replace(nodes={**seen.nodes, **replicas}), set(heard), heard, {"b1": 9})
     assert [(replica.id, primary.id) for replica, primary in found] == ([(expected, "b1")] if expected else [])
+
+
+@pytest.mark.parametrize("nodes", ["a1* b1* c1*~ c2+", "-1* -2* -3*~ -4+"])
+def test_voter_for_which_an_edit_waits_is_not_replaced(nodes: str) -> None:
+    seen = view(nodes)
+    assert voter_entry(seen._replace(kept=seen.voters), 3, LONG) is None

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
 from client_cluster import Site, site, until
-from node_cluster import ELECTIONS
-from raftfast import CommandFailed, Node, Rejected, UnknownOutcome, cli
+from node_cluster import ELECTIONS, PATIENCE
+from raftfast import CommandFailed, Node, NotLinearizable, Rejected, UnknownOutcome, cli
+from raftfast.errors import InvariantViolation
 from raftfast.node.internals import run_of
 from raftfast.typed.command_code import CommandCode
 from raftfast.typed.router import Router
@@ -25,7 +27,7 @@ class Notes(raftfast.State, version={version}):
     notes: dict[str, str]
 
     @raftfast.command
-    def note(self, key: str, text: str | None) -> None:
+    def note(self, key: str, text: str | None) -> int | None:
         {body}
 
     @raftfast.command
@@ -38,12 +40,13 @@ BODIES = {
     "first": "self.notes[key] = text.strip()",
     "rewrite": "self.notes.update({key: text.strip()})",
     "fix": "self.notes[key] = (text or '').strip()",
+    "result": "self.notes[key] = text.strip(); return len(text)",
     "upper": "self.notes[key] = text.upper()",
 }
 
 BEFORE = f"""
     @note.before(2)
-    def _note_1(self, key: str, text: str | None) -> None:
+    def _note_1(self, key: str, text: str | None) -> int | None:
         {BODIES["first"]}
 """
 
@@ -159,6 +162,7 @@ async def test_shared_containers_wait_for_no_witness_and_no_comparison(release, 
     async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
         await begin(made)
         client = await made.client(state=release("rewrite")())
+        monkeypatch.setattr("raftfast.runtime.divergence.unconfirmed.Unconfirmed.confirm", lambda self, index: None)
         await client.state.note("second", "text")
         monkeypatch.setattr("raftfast.runtime.divergence.witnesses.Witnesses._ask_soon", None)  # asking would raise
         assert client._member().sessions.unconfirmed[0]
@@ -301,15 +305,92 @@ async def test_vouched_replay_puts_the_new_code_in_force(release, tmp_path, monk
         assert [(await read(node))["second"] for node in made.members] == ["TEXT"] * 3
 
 
-async def test_state_that_cannot_be_compared_gets_one_log_line(release, tmp_path, caplog) -> None:
-    first = release("first", OWN_SNAPSHOT)
+async def test_edit_does_not_start_if_its_state_cannot_be_compared(release, tmp_path) -> None:
+    first, rewrite = release("first", OWN_SNAPSHOT), release("rewrite", OWN_SNAPSHOT)
     async with site(tmp_path, each=lambda: {"state": first()}) as made:
         await begin(made)
-        node = await update(made, 0, release("rewrite", OWN_SNAPSHOT))
-        for key in "ab":
-            await node.state.note(key, "text")
-            assert key in await read(node)
-    assert caplog.text.count("can't be compared with that of the voters with other code") == 1
+        with pytest.raises(InvariantViolation, match="can't be compared: raise the version, or edit"):
+            await update(made, 0, rewrite)
+        with pytest.raises(InvariantViolation, match="can't be compared"):
+            await made.client(state=rewrite())
+        await made.members[1].state.note("second", "text")
+        assert await read(await update(made, 0, first)) == {"first": "text", "second": "text"}
+
+
+async def test_only_voter_starts_with_an_edit_that_cannot_be_compared(release, tmp_path) -> None:
+    first = release("first", OWN_SNAPSHOT)
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        upper = release("upper", OWN_SNAPSHOT)
+        await update(made, 0, upper)
+        client = await made.client(state=upper())
+        await client.state.note("second", "text")
+        assert await read(client) == {"first": "text", "second": "TEXT"}
+
+
+async def test_changed_result_fails_no_call(release, tmp_path) -> None:
+    first, result = release("first"), release("result")
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=first())
+        for number in range(3):
+            await update(made, number, result)
+            answers = [await node.state.note(f"{number}", "text") for node in [*made.members, client]]
+            assert answers == [4] * (number + 1) + [None] * (3 - number)
+        assert not repairs(made)
+
+
+async def test_call_that_fails_on_one_side_raises_although_a_later_call_erases_the_difference(
+    release, tmp_path
+) -> None:
+    first = release("first")
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=release("fix")())
+        calls = client.state.note("key", None), client.state.note("key", "text")
+        assert isinstance((await asyncio.gather(*calls, return_exceptions=True))[0], UnknownOutcome)
+
+
+async def test_read_raises_if_no_comparison_confirms_it(release, tmp_path, monkeypatch) -> None:
+    first = release("first")
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=release("upper")())
+        monkeypatch.setattr("raftfast.runtime.divergence.digests.Digests.take", lambda *args, **options: False)
+        await client.state.note("second", "text")
+        reading = asyncio.ensure_future(client.barrier())
+        barriers = client._member().barriers
+        await until(lambda: any(each.is_held for _, reads in barriers.confirmed_reads for each in reads))
+        barriers.expire(math.inf)
+        run_of(client).engine.schedule()
+        with pytest.raises(NotLinearizable, match="no comparison has confirmed"):
+            await reading
+
+
+@pytest.mark.parametrize("returns", [True, False], ids=["returns", "is forgotten"])
+async def test_edit_waits_for_the_voter_that_may_have_answered(release, tmp_path, capsys, returns) -> None:
+    first, upper = release("first"), release("upper")
+    async with site(tmp_path, each=lambda: {"state": first()}, settings={"node_timeout": ELECTIONS}) as made:
+        await begin(made)
+        node, old = await update(made, 0, upper), made.members[2]
+        await made.members[1].close()
+        await until(lambda: any(each.is_leader for each in (node, old)))
+        with pytest.MonkeyPatch.context() as patch:  # no comparison shows the difference
+            patch.setattr("raftfast.runtime.divergence.digests.Digests.take", lambda *args, **options: False)
+            await old.state.note("last", "text")
+            await old.abort()
+        start = asyncio.ensure_future(made.server(1, state=upper()))
+        status = ""
+        async with asyncio.timeout(PATIENCE):
+            while f"EDIT WAITS FOR {made.peers[2]}" not in status:
+                await asyncio.to_thread(cli.run, ["status", made.peers[0]])
+                status = " ".join(capsys.readouterr().out.split())
+        if returns:
+            await made.server(2, state=first())
+        else:
+            assert await asyncio.to_thread(cli.run, ["forget", made.peers[0], made.peers[2]]) == 0
+            assert "may be lost" in capsys.readouterr().out
+        assert (await read(await start))["last"] == ("text" if returns else "TEXT")
 
 
 async def test_member_that_may_be_wrong_gives_no_backup(release, tmp_path, monkeypatch) -> None:
@@ -318,7 +399,7 @@ async def test_member_that_may_be_wrong_gives_no_backup(release, tmp_path, monke
         await begin(made)
         (node,) = made.members
         member = node._member()
+        monkeypatch.setattr("raftfast.runtime.divergence.unconfirmed.Unconfirmed.confirm", lambda self, index: None)
         member.sessions.unconfirmed = 1, 1  # as if a call had come between the barrier and the snapshot
-        monkeypatch.setattr(member.doubt, "has_seen_difference", lambda: True)
         with pytest.raises(Rejected, match="ask another member"):
             await node.backup()

@@ -7,27 +7,30 @@ from typing import Any
 
 import pytest
 
-from raftfast.core.consensus import ProgressState
+from raftfast.core.member.doubt import Doubt
 from raftfast.runtime.divergence.digests import Basis, Digest
 from raftfast.runtime.divergence.interfaces import CodeInForce
 from raftfast.runtime.divergence.referee import NO_MAJORITY, UNKNOWN, Referee
 
 
-def referee(*, failed: str = "", back: str = "", installs: str = "", difference: list[str] | None = None) -> Referee:
-    """Returns that of the voters a, b and c. Each text lists some of them."""
-    peers = {each: SimpleNamespace(state=ProgressState.SNAPSHOT, linked=True) for each in installs}
+def referee(*, failed: str = "", back: str = "", absent: dict[str, int] | None = None) -> Any:
+    """Returns that of the voters a, b and c. Each text lists some of them. The last applied entry is 9."""
     raft = SimpleNamespace(
         voters=frozenset("abc"),
         current_term=1,
-        leadership=SimpleNamespace(peers=peers),
+        last_applied=9,
         may_lead_next=lambda each: each not in failed or each in back,
     )
-    nodes = {each: SimpleNamespace(id=each, voter=True, failed=each in failed) for each in "abc"}
-    doubt = SimpleNamespace(killed_members=lambda now: set())
-    links = SimpleNamespace(infos={1: None})
-    member: Any = SimpleNamespace(raft=raft, state=SimpleNamespace(nodes=nodes), doubt=doubt, links=links)
+    nodes = {each: SimpleNamespace(failed=each in failed) for each in "abc"}
+    links: Any = SimpleNamespace(infos={1: None}, outbound=dict.fromkeys("bc"))
+    member: Any = SimpleNamespace(node_id="a", raft=raft, state=SimpleNamespace(nodes=nodes), links=links)
+    member.config = SimpleNamespace(node_timeout=1.0)
+    member.sessions = SimpleNamespace(unconfirmed=(0, 0))
+    member.doubt = Doubt(member, links, links)
     code: Any = CodeInForce()
-    code.difference = lambda: difference
+    rows = dict(absent or {})
+    code.absent = member.doubt.absent_voters = rows.copy
+    code.note_absent = lambda new: (rows.clear(), rows.update(new))
     return Referee(member, code)
 
 
@@ -37,33 +40,55 @@ def vote(state: str, first: int, source: str = "new") -> Digest:
 
 def test_one_confirmed_state_outvotes_two_others() -> None:
     votes = {"a": vote("x", 5), "b": vote("x", 5), "c": vote("y", 0, "old")}
-    assert referee().verdict(votes, max, 0.0) == votes["c"]
+    assert referee().verdict(votes, max) == votes["c"]
 
 
 @pytest.mark.parametrize(
     ("third", "counts"),
     [
         ({}, None),
-        ({"failed": "c"}, "y"),
-        ({"failed": "c", "back": "c"}, None),
-        ({"failed": "c", "difference": []}, None),
-        ({"failed": "c", "difference": ["c"]}, "y"),
-        ({"installs": "c", "difference": []}, "y"),
+        ({"failed": "c"}, None),
+        ({"absent": {"c": 0}}, None),
+        ({"absent": {"c": 7}}, None),
+        ({"absent": {"c": 6}}, "y"),
     ],
     ids=str,
 )
 def test_state_that_was_right_longest_counts_unless_a_voter_may_know_better(third: Any, counts: str | None) -> None:
-    verdict = referee(**third).verdict({"a": vote("x", 5), "b": vote("y", 7)}, max, 0.0)
+    verdict = referee(**third).verdict({"a": vote("x", 5), "b": vote("y", 7)}, max)
     assert (verdict and verdict.state) == counts
 
 
-@pytest.mark.parametrize(("back", "wanted"), [("", NO_MAJORITY), ("b", "new")])
-def test_code_of_a_voter_counts_as_soon_as_it_is_back(back: str, wanted: str) -> None:
-    leader = referee(failed="b", back=back)
-    votes = {"a": vote("x", 0), "b": vote("x", 0), "c": vote("x", 0, "old")}
-    for each, it in votes.items():
-        leader.note(each, it.basis)
-    assert leader.wanted_source(votes["c"]) == wanted
+@pytest.mark.parametrize(("failed", "steps"), [("b", [{"b": 0}, {"b": 9}]), ("", [{}, {"b": 0}, {"b": 9}])])
+def test_code_is_not_decided_until_a_missing_voter_is_absent_or_answers(failed: str, steps: list[Any]) -> None:
+    leader = referee(failed=failed)
+    old = vote("x", 0, "old")
+    leader.note("a", Basis(0, False, "new"))
+    leader.note("c", old.basis, 1)
+    for number, absent in enumerate(steps):
+        assert leader.wanted_source(old, 2.0 * number) == UNKNOWN
+        leader.on_verdict(old, [], 2.0 * number)
+        assert leader._code.absent() == absent
+    assert leader.wanted_source(old, 9.0) == NO_MAJORITY
+
+
+def test_voter_that_is_back_leaves_the_list_before_its_code_counts() -> None:
+    leader = referee(failed="b", back="b", absent={"b": 3})
+    old = vote("x", 0, "old")
+    for each, basis in ("a", Basis(0, False, "new")), ("b", Basis(0, False, "new")), ("c", old.basis):
+        leader.note(each, basis)
+    assert leader.wanted_source(old, 0.0) == UNKNOWN
+    leader.on_verdict(old, [], 0.0)
+    assert leader.wanted_source(old, 0.0) == "new"
+
+
+def test_no_voter_is_listed_without_an_edit() -> None:
+    leader = referee(failed="b")
+    old = vote("x", 0, "old")
+    for each in "ac":
+        leader.note(each, old.basis)
+    leader.on_verdict(old, [], 0.0)
+    assert not leader._code.absent()
 
 
 @pytest.mark.parametrize(("link", "wanted"), [(1, NO_MAJORITY), (2, UNKNOWN)], ids=["open link", "ended link"])
@@ -72,4 +97,4 @@ def test_code_of_a_voter_is_unknown_once_its_link_has_ended(link: int, wanted: s
     leader.note("a", Basis(0, True, "third"))
     leader.note("b", Basis(0, False, "new"), 1)
     leader.note("c", Basis(0, True, "old"), link)
-    assert leader.wanted_source(vote("x", 0)) == wanted
+    assert leader.wanted_source(vote("x", 0), 0.0) == wanted

@@ -81,7 +81,7 @@ class ClientReadinessCheck:
         rates = {self._clock_rate}.union(*(self._members.clock_rates.get(each, ()) for each in self._sources))
         name = f"client {self._number}"
         if not is_ready(client, clock):
-            is_served = self._follows(self._served_on) and not client.installing
+            is_served = self._follows(self._served_on) and not (client.installing or client.doubt.start_waits_for)
             is_recent = self._proof.at >= now - (1 - MARGIN) * timeout / max(rates)
             if is_served and applied >= self._proof.told and is_recent:
                 raise BrokenInvariant(f"{name} is not ready, although it is less than T behind")

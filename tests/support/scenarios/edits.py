@@ -2,11 +2,12 @@
 
 Each state spells out what each call has meant to it. All answers and awaited reads must spell one history, which the
 cluster keeps, and in which each call means what the code in force does. A run deploys either beside the usual faults,
-or in an episode without other faults.
+or in an episode without other faults. Only an operator who removes a voter may lose a call.
 """
 
 from __future__ import annotations
 
+import json
 import zlib
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -15,15 +16,16 @@ from random import Random
 from typing import Any, NamedTuple
 
 from raftfast import Config
+from raftfast.core.consensus import ProgressState
 from raftfast.core.member import Need
+from raftfast.core.metadata.entries import DelVoter, Entry, NodeForget
 from raftfast.errors import InvariantViolation, StorageError
 from raftfast.messages import Module
-from raftfast.runtime.divergence.changed_code import CodeWatch
+from raftfast.runtime.divergence.changed_code import CodeRecord, CodeWatch
 from raftfast.runtime.divergence.comparison import Comparison, ComparisonTimes
 from raftfast.runtime.divergence.interfaces import Code, CodeChange, CodeInForce
 from raftfast.runtime.procedures import Procedure
 from raftfast.runtime.ready import is_ready
-from raftfast.testing.checks.invariants import BrokenInvariant
 from raftfast.testing.checks.workload import Barrier, Operation, default_command
 from raftfast.testing.machine import Registers
 from raftfast.testing.world.process import SimulatedNode
@@ -44,26 +46,34 @@ class Release(NamedTuple):
 
     number: int
     meaning: str
+    result: bytes = b""
+    """What it adds to each result."""
+    form: str = "1"
+    """That of its digests. Another one stands for fields that can't be compared, such as a new `LargeDict`."""
     is_vouched_for: bool = False
 
 
 class History(Registers):
     """Registers, which the usual checks compare, and a letter for each `_CHANGED` call, which may differ.
 
-    Two registers stand for the table with the code in force.
+    Three registers stand for the table with the code in force.
     """
 
     letters = ""
     node: _Edited | None = None
 
     def apply(self, index: int, command: bytes) -> bytes | None:
-        before = self.values.get(b"code")
+        before, absent = self.values.get(b"code"), self.values.get(b"absent")
+        if command.startswith(b"absent ") and not command.startswith(b"absent %d " % zlib.crc32(absent or b"")):
+            command = b"absent " + (absent or b"0 {}")  # a compare-and-set that fails
         answer = super().apply(index, command)
         if self.node is not None and command.startswith(_CHANGED):
             self.node.simulation.in_force[len(self.letters)] = self.meanings
             self.letters += self.node.running.meaning
         elif self.node is not None and self.values.get(b"code") != before:
             self.node.code.on_change(before is not None)
+        elif self.node is not None and self.values.get(b"absent") != absent:
+            self.node.code.on_change(False)
         return answer
 
     @property
@@ -82,7 +92,7 @@ class History(Registers):
             self.node.code.on_change(False)
 
     def compared_state(self) -> tuple[str, list[bytes]]:
-        return "1", [self.letters.encode()]
+        return "1" if self.node is None else self.node.running.form, [self.letters.encode()]
 
 
 def _registers_of(history: Any) -> bytes:
@@ -121,12 +131,17 @@ class _Code(Code, CodeInForce):
         if not self.exists() and self._node.simulation.cluster_id:
             self.put()
 
-    def difference(self) -> list[str] | None:
-        value = self._values().get(b"differs", b"")
-        return value.decode().split()[1:] if value.startswith(b"yes") else None
+    def has_differed(self) -> bool:
+        return self._values().get(b"differs") == b"yes"
 
-    def note_difference(self, failed: list[str] | None) -> None:
-        self._write(b"differs", b"no" if failed is None else " ".join(["yes", *failed]).encode())
+    def note_difference(self, has_differed: bool) -> None:
+        self._write(b"differs", b"yes" if has_differed else b"no")
+
+    def absent(self) -> Any:
+        return json.loads(self._values().get(b"absent", b"0 {}").partition(b" ")[2])
+
+    def note_absent(self, absent: Any) -> None:
+        self._write(b"absent", b"%d %b" % (zlib.crc32(self._values().get(b"absent", b"")), json.dumps(absent).encode()))
 
     def _write(self, key: bytes, value: bytes) -> None:
         if key not in self._writes or self._writes[key].state != "open":
@@ -141,12 +156,11 @@ class _Edited(SimulatedNode):
     """For the next start, and of the last one."""
     history: Any = None
     """Its machine, or the last one if it is down."""
-    gave_up_at = -1.0
-    """When it has last served a read that had waited too long for a comparison."""
 
     def _attach(self) -> None:
         simulation = self.simulation
-        was_keeper = self.history is not None and self.running.meaning != self.release.meaning
+        if self.running.meaning != self.release.meaning:
+            simulation.on_code_lost()
         self.running = self.release
         machine = self.machine
         self.history = machine.inner
@@ -156,23 +170,16 @@ class _Edited(SimulatedNode):
         with_key_order(self.code, self, self.history.compared_state)
         machine.apply = partial(self._apply, machine)
         self.member.on_module = self._on_module
-        self.member.count = partial(self._count, self.member)
-        if was_keeper:
-            simulation.excuse_unless_kept()
 
     def _apply(self, machine: Any, index: int, command: bytes) -> bytes:
         """Adds the history to the answer, once the usual checks have seen it."""
         answer: bytes = type(machine).apply(machine, index, command)
         if not command.partition(b" ")[2].startswith(b"r"):
             return answer + b"|0"
-        letters = machine.inner.letters
+        is_hidden = self.simulation.hides_changes and command.partition(b" ")[2].startswith(_CHANGED)
+        letters = "" if is_hidden else machine.inner.letters
         self.simulation.histories[zlib.crc32(letters.encode())] = letters
-        return b"%b|%d" % (answer, zlib.crc32(letters.encode()))
-
-    def _count(self, member: Any, name: str, *amount: int) -> None:
-        type(member).count(member, name, *amount)
-        if name == "reads_unconfirmed":
-            self.gave_up_at = self._timeline.now
+        return b"%b|%d%b" % (answer, zlib.crc32(letters.encode()), self.running.result)
 
     def _compare(self, files: _Files, watch: CodeWatch | None) -> None:
         self.comparison = Comparison(self.driver, self._send, self.code, files, self.simulation.pace, self.later, watch)
@@ -198,6 +205,8 @@ class _Client(_Edited, SimulatedClient):
 
 
 class _Node(_Edited, _Process):
+    is_refused = False
+
     def __init__(self, simulation: Edits, number: int) -> None:
         super().__init__(simulation, number)
         self.release = simulation.release
@@ -211,16 +220,16 @@ class _Node(_Edited, _Process):
             self._watch.check()
         except StorageError as refusal:
             self.note("refuses", refusal)
-            self.vouch()
+            self.roll_back()
             return
         self._compare(self._files, self._watch)
         self._run_procedure(self._watch.record())
         self.later(self.simulation.pace.tick, self._tick)
 
-    def vouch(self) -> None:
-        """Restarts the node as an operator does who sets RAFTFAST_REPLAY, and so accepts another history."""
-        self.simulation.excuse("an operator has vouched for a replay")
-        self.release = self.release._replace(is_vouched_for=True)
+    def roll_back(self) -> None:
+        """Starts the release that has last applied the log, as the runbook says. RAFTFAST_REPLAY is then harmless."""
+        self.release = self.simulation.releases[int(CodeRecord.read(self._files).code)]._replace(is_vouched_for=True)
+        self.note("rolls back", self.release)
         self.crash()
         self.start()
 
@@ -228,12 +237,6 @@ class _Node(_Edited, _Process):
         super().wipe(new_address=new_address)
         self._files = _Files()
         self.history = None
-        self.simulation.excuse_unless_kept()
-
-    def tell(self, event: Any) -> None:
-        super().tell(event)
-        if event.kind == "snapshot-installed" and not self.member.counters.get("states_repaired"):
-            self.simulation.excuse_unless_kept()  # it has been away for so long that its state was replaced
 
     def _tick(self) -> None:
         self.later(self.simulation.pace.tick, self._tick)
@@ -246,9 +249,9 @@ class _Node(_Edited, _Process):
         self.simulation.restart_later(self, down)
 
     def node_fails(self, error: BaseException) -> None:
-        if isinstance(error, InvariantViolation) and "in spite of" in str(error):
-            self.simulation.excuse_or_fail(f"node {self.number} has stopped: {error}")
-            self._timeline.soon(self.simulation.restart_later, self, self.config.node_timeout)
+        if isinstance(error, InvariantViolation) and self.running.form != "1" and "can't be compared" in str(error):
+            self.note("refuses", error)
+            self.is_refused = True
         else:
             super().node_fails(error)
 
@@ -261,7 +264,9 @@ class Edits(ClientSimulation):
 
     def __init__(self, seed: int, nodes: int, *, keep: int = 400, episodes: Iterable[str] | None = None) -> None:
         self.release = Release(0, "a")
-        self._releases = [self.release]
+        self.releases = [self.release]
+        self.hides_changes = seed % 5 < 2
+        """Whether a change shows only in later calls and in reads, as one of the objects that a state shares does."""
         self.histories = {0: ""}
         self.in_force: dict[int, str] = {}
         """`History.meanings` at each position of a history."""
@@ -271,17 +276,24 @@ class Edits(ClientSimulation):
         self.losses: list[str] = []
         """The excused ones."""
         self._is_excused = False
-        self._has_lost_state = False
-        """Whether a fault may have taken the only state in which some calls had the code in force."""
+        self._has_lost_code = False
+        """Whether no voter may be left that gives the calls which nobody has answered the meaning in force."""
+        self._removed: set[str] = set()
+        """The voters that an operator has asked to remove."""
         self._is_calm = False
         self._voter_ids: frozenset[str] = frozenset()
         self._episodes = Random(seed).sample(EPISODES, seed % 2) if episodes is None else list(episodes)
         # With the small limits of a drawn configuration, no member catches up on a slow link.
-        config = Config(node_timeout=1.0) if "rewrite_on_slow_links" in self._episodes else None
+        config = (
+            Config(node_timeout=1.0) if {"rewrite_on_slow_links", "rewrite_catches_up"} & {*self._episodes} else None
+        )
+        if "change_with_learners" in self._episodes:
+            config = Config(node_timeout=1.0, max_voters=max(2, nodes - 2))
         machine = {"state_machine": History, "command": default_command, "digest": _registers_of}
         super().__init__(seed, nodes, clients=0, config=config, keep=keep, **machine)
         self._timeout = self.config.node_timeout
         self._acknowledged, self.workload.acknowledged = self.workload.acknowledged, self._on_answer
+        self._change, self.workload.change = self.workload.change, self._on_change
         self._read, self.workload.read = self.workload.read, self._on_read
 
     @property
@@ -330,25 +342,28 @@ class Edits(ClientSimulation):
     def _on_answer(self, operation: Operation, result: bytes | None) -> None:
         if result is not None:
             result, _, checksum = result.rpartition(b"|")
-            self._check(self.histories[int(checksum)], f"the answer to operation {operation.number}")
+            self._check(self.histories[int(checksum.rstrip(b"!"))], f"the answer to operation {operation.number}")
         self._acknowledged(operation, result)
 
     def _on_read(self, barrier: Barrier, node: _Edited) -> None:
-        if node.member is not None and node.gave_up_at < self.timeline.now:
+        if node.member is not None:
             self._check(node.history.letters, f"a read at node {node.number}")
-        elif self._is_calm and node.member and len(self._voter_ids) > 2 and all(each.is_up for each in self.nodes):
-            raise BrokenInvariant(f"node {node.number} has served a read without a comparison, but no outage")
         self._read(barrier, node)
+
+    def _on_change(self, node: SimulatedNode, entry: Entry) -> Any:
+        if isinstance(entry, (DelVoter, NodeForget)):
+            self._removed.add(entry.node_id)
+        return self._change(node, entry)
 
     def _check(self, letters: str, what: str) -> None:
         if self.told.startswith(letters):
             return
-        self._look_at_voters()  # one may have been marked as failed just now
+        self._look_at_voters()  # one may have been removed just now
         if not letters.startswith(self.told):
             self.excuse_or_fail(f"{what} shows the history {letters}, but callers were told {self.told}")
         # After a switch, the former code counts too, until a voter with the new one has the right state.
         is_in_force = all(letters[at] in self.in_force[at][-2:] for at in range(len(self.told), len(letters)))
-        if not (is_in_force or self._has_lost_state):
+        if not (is_in_force or self._has_lost_code):
             self.excuse_or_fail(f"{what} shows the history {letters}, whose code was not in force")
         self.told = letters
 
@@ -357,38 +372,28 @@ class Edits(ClientSimulation):
         self._look_at_voters()
 
     def _look_at_voters(self) -> None:
-        """Looks for the one case in which a call may be lost, which begins with the loss of a voter."""
+        """Looks for the one case in which a call may be lost: an operator has removed a voter that may have it."""
         if (leader := self.leader()) is not None:
             former, self._voter_ids = self._voter_ids, frozenset(leader.member.raft.voters)
-            is_caught = leader.code.difference() is not None
-            lost = self._lost(leader) & set(leader.code.difference() or ()) if is_caught else self._lost(leader)
-            if lost or former - self._voter_ids:
-                self.excuse_unless_kept(lost)
+            gone = former - self._voter_ids
+            self._has_lost_code |= bool(gone)
+            if gone & self._removed and not (self._is_excused or self._is_kept()):
+                self.trace.note(self.timeline.now, 0, "excused", "the last voter with a confirmed state is removed")
+                self._is_excused = True
 
-    def _lost(self, leader: _Node) -> set[str]:
-        killed = {it.node_id for it in self.nodes if it.member and it.member.doubt.need is Need.SNAPSHOT}
-        return killed | {it.id for it in leader.member.state.nodes.values() if it.voter and it.failed}
+    def _is_kept(self) -> bool:
+        """Returns whether a voter has the code in force, and a confirmed state with all that callers were told."""
+        return any(
+            node.is_up
+            and node.node_id in self._voter_ids
+            and not (node.member.raft.doubt or node.member.doubt.edited_until() > node.member.raft.last_applied)
+            and node.history.letters.startswith(self.told)
+            for node in self.nodes
+        )
 
-    def excuse_unless_kept(self, lost: Iterable[str] = ()) -> None:
-        """A call may be lost if no voter is left that has the code in force, and the history that callers were told."""
-        self._has_lost_state = not self._is_calm
-        histories = [node.history for node in self.nodes if node.history is not None]
-        meaning = max((each.meanings for each in histories), key=len, default="a")[-1]
-        for node in self.nodes:
-            if node.history and node.node_id in self._voter_ids.difference(lost) and node.running.meaning == meaning:
-                letters = node.history.letters
-                if (letters + meaning * len(self.told)).startswith(self.told):
-                    return
-        self.excuse("the last voter with the code in force is lost")
-
-    def excuse(self, reason: str) -> None:
-        """Ends the checks of the history until the deploy is over.
-
-        An episode has no excuse, unless the last voter with the old code must stop before most voters have the new one.
-        """
-        if not (self._is_excused or (self._is_calm and len(self._voter_ids) > 2)):
-            self.trace.note(self.timeline.now, 0, "excused", reason)
-            self._is_excused = True
+    def on_code_lost(self) -> None:
+        """Without faults, the old code outlasts the switch, unless that needs all voters."""
+        self._has_lost_code |= not self._is_calm or len(self._voter_ids) <= 2
 
     def excuse_or_fail(self, reason: str) -> None:
         if not self._is_excused:
@@ -398,19 +403,20 @@ class Edits(ClientSimulation):
 
     # ------------------------------------------------------------------ deploys
 
-    def _make_release(self, *, is_change: bool) -> Release:
-        number = len(self._releases)
-        self.release = Release(number, _LETTERS[number] if is_change else self.release.meaning)
-        self._releases.append(self.release)
+    def _make_release(self, *, is_change: bool, form: str = "1") -> Release:
+        number = len(self.releases)
+        meaning = _LETTERS[number] if is_change else self.release.meaning
+        self.release = Release(number, meaning, b"!" * number if self.rng.random() < 0.3 else self.release.result, form)
+        self.releases.append(self.release)
         return self.release
 
     def _draw_restart(self) -> None:
         """Gives some process the newest release, or the one before. Now and then there is a new one."""
         rng = self.rng
-        if len(self._releases) == 1 or rng.random() < 0.1:
+        if len(self.releases) == 1 or rng.random() < 0.1:
             self._make_release(is_change=rng.random() < 0.7)
         node = rng.choice([*self.nodes, *self.nodes, *self.clients])
-        node.release = self._releases[-2] if rng.random() < 0.2 else self.release
+        node.release = self.releases[-2] if rng.random() < 0.2 else self.release
         node.note("deploy", node.release)
         if node.is_client or rng.random() < 0.25:
             node.crash()
@@ -433,18 +439,38 @@ class Edits(ClientSimulation):
                 break
             self.run_for(self._timeout / 4)
             self.bring_in_lost()
-            if turn % 8 == 7 and not self._is_calm:
-                for node in self.nodes:
-                    if node.member and node.member.doubt.need >= Need.SNAPSHOT:
-                        node.vouch()
+            if turn % 4 == 3 and not self._is_calm:
+                self._end_waits(may_forget=turn > 8)
         self._settle()
+
+    def _end_waits(self, *, may_forget: bool) -> None:
+        """Rolls back the members in doubt that get no snapshot. Forgets an awaited voter that can't catch up."""
+        killed = [node for node in self.nodes if node.member and node.member.doubt.need >= Need.SNAPSHOT]
+        for node in killed:
+            node.roll_back()
+        if killed:
+            self.run_until(lambda: all(node.member and is_ready(node.member) for node in killed), 6 * self._timeout)
+        elif may_forget and (leader := self.leader()) is not None:
+            peers = leader.member.raft.leadership.peers
+            for node in self.nodes:
+                is_awaited = node.node_id in leader.member.doubt.awaited_voters
+                if is_awaited and peers[node.node_id].state is ProgressState.SNAPSHOT:
+                    self._forget(node)
+
+    def _forget(self, node: _Node) -> None:
+        node.note("is forgotten")
+        node_id = node.node_id
+        self.forget(node_id)
+        if self.run_until(lambda: node_id not in self._voter_ids, 3 * self._timeout):
+            node.wipe()
+            node.start()
 
     def _is_settled(self) -> bool:
         """Each process keeps its own answers for its callers, so the session tables may differ."""
         leader = self.leader()
         if leader is None or self.workload.open or not leader.code.exists():
             return False
-        return leader.code.difference() is None and all(
+        return not (leader.code.has_differed() or leader.code.absent()) and all(
             node.is_up
             and not node.stopping
             and is_ready(node.member)
@@ -470,7 +496,7 @@ class Edits(ClientSimulation):
         if not letters.startswith(self.told):
             self.excuse_or_fail(f"the cluster has the history {letters}, but callers were told {self.told}")
         self.told = letters
-        self._is_excused = self._has_lost_state = False
+        self._is_excused = self._has_lost_code = False
 
     # ------------------------------------------------------------------ episodes
 
@@ -511,12 +537,15 @@ class Edits(ClientSimulation):
         for node, each in steps:
             if not self._restart_with(node, each, calls):
                 self.fail(f"node {node.number} does not become ready with a rewrite")
+        self._check_harmless(calls, count, has_quorum=len(voters) > 2)
+
+    def _check_harmless(self, calls: list[Any], repair_count: int, *, has_quorum: bool = True) -> None:
         self._call_ready(1, calls)
         self.run_until(lambda: not self.workload.open, 5 * self._timeout)
         failed = [call for node, life, call in calls if call.state != "done" and node.life == life]
-        if failed and len(voters) > 2 and self.config.session_result_bytes:
+        if failed and has_quorum and self.config.session_result_bytes:
             self.fail(f"a rewrite has made calls fail: {failed}")
-        if self.repair_count > count:
+        if self.repair_count > repair_count:
             self.fail("a rewrite has caused a repair")
 
     def rewrite_on_slow_links(self) -> None:
@@ -525,8 +554,62 @@ class Edits(ClientSimulation):
         self.rewrite()
         self.network.faults = self.faults
 
+    def rewrite_catches_up(self) -> None:
+        """The member that gives the new code a majority applies its backlog slowly. No call waits for it."""
+        voters = self._voters()
+        if len(voters) < 3:
+            return
+        count, release = self.repair_count, self._make_release(is_change=False)
+        *updated, slow = voters[: len(voters) // 2 + 1]
+        for node in updated:
+            self._restart_with(node, release)
+        slow.release = release
+        slow.stop_gracefully(4 * self._timeout)
+        while slow.running is not release:
+            self._call_ready(0.1)
+        slow.command_seconds = self._timeout * self.rng.uniform(0.15, 0.3)
+        calls: list[Any] = []
+        for turn in range(100):
+            if turn == 60:
+                slow.command_seconds = 0.0
+            call = self.propose(self.rng.choice([it for it in voters if it is not slow]), default_command(self.rng))
+            if not self.run_until(lambda: call.state == "done", 2 * self._timeout):  # noqa: B023
+                self.fail(f"a member that catches up holds up {call}")
+            self.run_for(self._timeout / 10)
+        self._check_harmless(calls, count)
+
+    def rewrite_with_a_dead_voter(self) -> None:
+        """A voter that is down before the deploy holds nobody up, whether the others restart in turn or together."""
+        dead, *voters = self._voters()
+        if len(voters) < 2:
+            return
+        self._call_ready(1)
+        dead.crash()
+        self._call_ready(5)
+        self.run_until(lambda: not self.workload.open, 5 * self._timeout)
+        count, release = self.repair_count, self._make_release(is_change=False)
+        if self.rng.random() < 0.3:
+            for node in voters:
+                node.release = release
+                node.stop_gracefully(self._timeout * self.rng.random())
+        for node in voters:
+            if node.release is not release and not self._restart_with(node, release):
+                self.fail(f"node {node.number} waits for a voter that was down before the deploy")
+        self._check_served(voters)
+        self._check_harmless([], count)
+        dead.release = release
+        dead.start()
+
+    def _check_served(self, voters: list[_Node]) -> None:
+        self._call_ready(8)
+        self.run_until(lambda: not self.workload.open, 5 * self._timeout)
+        calls = [self.propose(node, default_command(self.rng)) for node in voters if node.is_up]
+        self.run_until(lambda: not self.workload.open, 5 * self._timeout)
+        if not all(call.state == "done" for call in calls) or not all(is_ready(it.member) for it in voters):
+            self.fail(f"a sound quorum does not serve: {calls}")
+
     def rewrite_loses_a_voter(self) -> None:
-        """A sound quorum goes on serving, even if the last voter with the old code is lost."""
+        """If the last voter with the old code is lost, the others serve, or name it and serve once it is forgotten."""
         voters = self._voters()
         if len(voters) < 3:
             return
@@ -539,12 +622,13 @@ class Edits(ClientSimulation):
         self._call_ready(self.rng.uniform(0.2, 1.2))
         last.crash()
         self._call_ready(6)
-        calls = [self.propose(node, default_command(self.rng)) for node in voters[:-1]]
-        self.run_until(lambda: not self.workload.open, 5 * self._timeout)
-        if not all(call.state == "done" for call in calls) or not all(is_ready(it.member) for it in voters[:-1]):
-            self.fail(f"a sound quorum does not serve: {calls}")
-        last.release = release
-        last.start()
+        leader = self.leader()
+        if leader is not None and leader.member.doubt.awaited_voters == [last.node_id]:
+            self._forget(last)
+        self._check_served(voters[:-1])
+        if not last.is_up:
+            last.release = release
+            last.start()
 
     def change(self) -> None:
         """A real change loses nothing, whether a member becomes ready or not. The next one waits for that."""
@@ -613,12 +697,69 @@ class Edits(ClientSimulation):
         for node in voters[len(voters) // 2 + 1 :]:
             self._update_or_rest(node, release)
 
+    def change_loses_the_last_old_voter(self) -> None:
+        """It answers a call while another member is down for its update, and is away when that one returns."""
+        voters = self._voters()
+        if len(voters) < 3:
+            return
+        former, release = self.release, self._make_release(is_change=True)
+        updated, second, old = voters[: len(voters) // 2], voters[len(voters) // 2], voters[len(voters) // 2 + 1 :]
+        for node in updated:
+            self._update_or_rest(node, release)
+        second.release = release
+        second.stop_gracefully(3 * self._timeout)
+        self.run_for(self._timeout * self.rng.uniform(0.5, 2))
+        self.propose(old[0], _CHANGED + b"1")
+        self.propose(old[0], b"r1 1")
+        self.run_until(lambda: not self.workload.open, self._timeout)
+        is_killed = self.rng.random() < 0.5
+        for node in old:
+            node.release = former if is_killed else release
+            if is_killed:
+                node.crash()
+                self.restart_later(node, 8 * self._timeout)
+            else:
+                node.stop_gracefully(8 * self._timeout)
+        self._has_lost_code = True
+        self._call_ready(12)
+        self._is_calm = False  # with a small `max_log_bytes`, it may need an operator
+
+    def change_with_learners(self) -> None:
+        """All voters restart together. The learners and clients keep the old code, and are called meanwhile."""
+        release = self._make_release(is_change=True)
+        self._has_lost_code = True
+        for node in self._voters():
+            node.release = release
+            node.stop_gracefully(self._timeout * self.rng.random())
+        old = [node for node in [*self.nodes, *self.clients] if node.release is not release]
+        for _ in range(60):
+            self.propose(self.rng.choice(old), self.rng.choice((_CHANGED + b"1", b"r1 1")))
+            self.run_for(self._timeout / 10)
+
+    def change_that_cannot_be_compared(self) -> None:
+        """A member with such a release stops before it is ready, and the others go on."""
+        voters = self._voters()
+        if len(voters) < 3:
+            return
+        former, node = self.release, voters[0]
+        if self._restart_with(node, self._make_release(is_change=True, form="2"), patience=6) or not node.is_refused:
+            self.fail(f"node {node.number} runs other code, although its state can't be compared")
+        self.release = node.release = former
+        node.crash()
+        node.start()
+        self._check_served(voters)
+
 
 EPISODES = (
     "rewrite",
     "rewrite_on_slow_links",
+    "rewrite_catches_up",
+    "rewrite_with_a_dead_voter",
     "rewrite_loses_a_voter",
     "change",
     "change_and_restart",
     "change_and_power_cut",
+    "change_loses_the_last_old_voter",
+    "change_with_learners",
+    "change_that_cannot_be_compared",
 )

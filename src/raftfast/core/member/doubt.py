@@ -5,13 +5,14 @@ with a snapshot from the leader, or in one of the cases in which the member may 
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, IntEnum, auto
 from typing import NamedTuple
 
 from raftfast.core.consensus import ProgressState
 from raftfast.core.consensus.leading import Leadership
 from raftfast.core.context import Context
+from raftfast.core.metadata.entries import NodeFail, NodeRecover
 from raftfast.core.replication.links import LinkInfo, Links
 from raftfast.core.snapshots.outgoing import OutgoingSnapshots
 from raftfast.messages import Module
@@ -51,6 +52,9 @@ class Need(IntEnum):
 _GO_ON = Module(DOUBT, 5, b"0")
 """The leader's permission."""
 
+_NOTICE = 6
+"""The type of the message in which a member tells the others its `Doubt.edited_until`."""
+
 
 class _Request(NamedTuple):
     need: Need
@@ -75,12 +79,21 @@ class Doubt:
         """Up to this index, a replay gives a state that a comparison has confirmed (PROTOCOL 14.4)."""
         self.edited_until: Callable[[], int] = int
         """Returns a member's `FeedOffer.edited_until`."""
-        self.on_edited_until: Callable[[int], None] = lambda index: None
-        """Takes that on a client."""
+        self._sent_notice = 0
+        self._notices: dict[LinkInfo, int] = {}
+        """The `edited_until` of other members, by their link."""
+        self._ended_notice = 0
+        """The same for the links that have ended, or a client's present member."""
+        self.on_notice: Callable[[], None] = lambda: None
+        """Is called when `backers_edited_until` may have changed."""
+        self.absent_voters: Callable[[], Mapping[str, int]] = dict
+        """Is `CodeInForce.absent`."""
+        self.awaited_voters: list[str] = []
+        """The voters for lack of whose state this leader's last comparison has no verdict."""
         self.has_seen_difference: Callable[[], bool] = bool
         """Returns whether the log says that an edit has changed what a command does."""
         self.start_waits_for = ""
-        """Why a member that has started with other code than that in force is not ready yet. Otherwise empty."""
+        """Why a process that has started with other code than that in force is not ready yet. Otherwise empty."""
         self.differs_since = math.inf
         """When a verdict first showed that this member differs. Infinite if the last one did not."""
         self.backup = ""
@@ -95,6 +108,7 @@ class Doubt:
         """The leader's commit index, and since when the quorum may have waited for this member to raise it."""
         self._requests: dict[str, _Request] = {}
         self._requests_term = 0
+        context.may_know_better = self.may_know_better
 
     # ------------------------------------------------------------------ beginning and end
 
@@ -194,6 +208,8 @@ class Doubt:
             is_live = raft.may_lead_next(voter)
             if is_live and leadership.peers[voter].state is ProgressState.SNAPSHOT:
                 continue  # its log ends before this member's state
+            if self.is_down_since(voter, raft.last_applied):
+                continue
             answered[voter] = math.inf if request is None or request.need is Need.SNAPSHOT else request.applied
             if is_live and (request is None or (request.need is Need.PERMISSION and request.applied > own)):
                 better.append(voter)
@@ -209,6 +225,68 @@ class Doubt:
         self._context.report(f"this member goes on with a state that was outvoted, because {why}")
         self.end()
 
+    # ------------------------------------------------------------------ edits (PROTOCOL 14.4)
+
+    def backers_edited_until(self) -> int:
+        """Returns the `edited_until` of a client's member, or the highest of a learner's voters. 0 on a voter."""
+        voters = self._raft.voters
+        if self._context.node_id in voters:
+            return 0
+        return max([self._ended_notice, *(until for info, until in self._notices.items() if info.node_id in voters)])
+
+    def on_edited_until(self, index: int) -> None:
+        """Takes the `edited_until` of a client's member."""
+        if index != self._ended_notice:
+            self._ended_notice = index
+            self.on_notice()
+
+    def send_notice(self) -> bool:
+        """Tells the other members if `edited_until` has changed. Returns whether it has."""
+        former, self._sent_notice = self._sent_notice, self.edited_until()
+        for info in self._links.outbound.values() if former != self._sent_notice else ():
+            self._send_notice(info, self._sent_notice)
+        return former != self._sent_notice
+
+    def on_link_up(self, info: LinkInfo) -> None:
+        """Call it before this member sends entries on its own link."""
+        if until := self.edited_until():
+            self._send_notice(info, until)
+            self._sent_notice = until if until == self._sent_notice else -1  # the other links have another one
+
+    def _send_notice(self, info: LinkInfo, until: int) -> None:
+        if not info.is_valkey:
+            self._links.send(info, Module(DOUBT, _NOTICE, b"%d" % until), self._context.now)
+
+    def on_link_lost(self, info: LinkInfo) -> None:
+        if until := self._notices.pop(info, 0):
+            self._ended_notice = max(self._ended_notice, min(until, self._raft.commit_index))
+
+    def may_have_answered(self, voter: str, index: int) -> bool:
+        """Returns whether a voter may have answered calls from this entry on, without asking another one."""
+        return voter in self._raft.voters and not 0 < self.absent_voters().get(voter, 0) < index
+
+    def is_down_since(self, voter: str, index: int) -> bool:
+        """Returns whether a voter is silent, and the log has marked it as failed from this applied entry on."""
+        log = self._raft.log
+        node = self._context.state.nodes.get(voter)
+        if node is None or not node.failed or self._raft.may_lead_next(voter) or index < log.boundary_index:
+            return False
+        marks = NodeFail(voter).encode(), NodeRecover(voter).encode()
+        return not any(log.line(at).partition(b" ")[2].startswith(marks) for at in range(index + 1, log.last_index + 1))
+
+    def may_know_better(self, voter: str) -> bool:
+        """Returns whether a voter may have answered a call that an edit has given another effect on this member."""
+        first = self._context.sessions.unconfirmed[0]
+        return first > 0 and self.may_have_answered(voter, first)
+
+    def may_replace(self, peers: Sequence[str]) -> Sequence[str]:
+        """Returns those of these lagging members that may get a snapshot, which replaces their state."""
+        leadership = self._raft.leadership
+        first = self._context.sessions.unconfirmed[0]
+        if leadership is None or not 0 < first <= self._raft.log.boundary_index:
+            return peers
+        return [it for it in peers if leadership.peers[it].next_index <= first or not self.may_know_better(it)]
+
     # ------------------------------------------------------------------ the leader's side
 
     def on_message(self, info: LinkInfo, message: Module) -> None:
@@ -217,8 +295,11 @@ class Doubt:
         if message == _GO_ON:
             if peer == raft.leader_id and raft.doubt and self.need is Need.PERMISSION:
                 self.end()
-        elif message.type > max(Need) or not (message.data.isdigit() and len(message.data) < _MAX_DIGITS):
+        elif message.type not in (*Need, _NOTICE) or not (message.data.isdigit() and len(message.data) < _MAX_DIGITS):
             self._context.count("messages_ignored_module")
+        elif message.type == _NOTICE:
+            self._notices[info] = int(message.data)
+            self.on_notice()
         elif raft.leadership is not None and peer in raft.leadership.peers:
             self._on_request(raft.leadership, peer, Need(message.type), int(message.data))
 
@@ -249,19 +330,19 @@ class Doubt:
         """Returns whether this leader knows of another member in doubt."""
         return bool(self._open_requests(now))
 
-    def killed_members(self, now: float) -> set[str]:
-        """Returns the members whose state this leader can't compare, because they were killed and have changed."""
-        return {peer for peer, it in self._open_requests(now).items() if it.need is Need.SNAPSHOT}
-
     def wanted_snapshots(self, now: float) -> dict[str, int]:
         """Returns the least index of the snapshot for each member in doubt that can get one now."""
         if not self._requests:
             return {}
         applied = self._raft.last_applied
         requests = sorted(self._open_requests(now).items())
-        if (first := self._context.sessions.unconfirmed[0]) and self.has_seen_difference():
-            # The folder of a killed member may be the only one with the calls that this state has got wrong.
-            requests = [(peer, it) for peer, it in requests if it.need is not Need.SNAPSHOT or it.least_index < first]
+        if first := self._context.sessions.unconfirmed[0]:
+            # The folder of a restarted voter may be the only one with the calls that this state has got wrong.
+            requests = [
+                (peer, it)
+                for peer, it in requests
+                if it.need < Need.SNAPSHOT or it.least_index < first or not self.may_know_better(peer)
+            ]
         return {peer: it.least_index for peer, it in requests if it.need is not Need.TIME and it.least_index <= applied}
 
     def withholds_snapshots(self, now: float) -> bool:

@@ -36,6 +36,7 @@ class LeaderView(NamedTuple):
     - `silent_for` has the seconds since each other member was last heard.
     - `caught_up` are the learners that may become voters.
     - `unreached` are nodes that this leader has invited, and that have not answered for so long that they never will.
+    - `kept` are the voters that may have the only right state during an edit. Only an operator removes them.
     """
 
     node_id: str
@@ -44,6 +45,7 @@ class LeaderView(NamedTuple):
     silent_for: Mapping[str, float]
     caught_up: Set[str]
     unreached: Set[str] = frozenset()
+    kept: Set[str] = frozenset()
 
 
 def failure_entries(view: LeaderView, live: Set[str], node_timeout: float) -> Iterable[Entry]:
@@ -99,7 +101,7 @@ def voter_entry(view: LeaderView, max_voters: int, replace_after: float) -> AddV
     if not view.voters:
         return None
     nodes = view.nodes
-    silent = {voter for voter in view.voters if view.silent_for.get(voter, 0.0) > replace_after}
+    silent = {voter for voter in view.voters - view.kept if view.silent_for.get(voter, 0.0) > replace_after}
     if not silent and len(view.voters) >= max_voters:
         return None
     places = {voter: nodes[voter].place if voter in nodes else "" for voter in view.voters}

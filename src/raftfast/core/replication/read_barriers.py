@@ -37,9 +37,13 @@ class _Waiting:
         self.deadline = deadline
         self.is_forwarded = is_forwarded
         self.is_of_state = is_of_state
+        self.is_held = False
+        """Whether `may_serve` has refused it."""
 
 
-def _late_read(is_behind: bool) -> NotLinearizable:
+def _late_read(read: _Waiting, is_behind: bool) -> NotLinearizable:
+    if read.is_held:
+        return NotLinearizable("a command was edited, and no comparison has confirmed this node's state in time")
     return NotLinearizable("this node is too far behind" if is_behind else "no leader confirmed the read in time")
 
 
@@ -72,6 +76,13 @@ class Barriers:
             is_of_state = reads.count != self.table_reads
             self.waiting.append(_Waiting(reads, now + self._config.proposal_timeout, False, is_of_state))
         self.table_reads = 0
+
+    def add_for_metadata(self, future: Any, now: float) -> None:
+        """Adds a read of the cluster's own data. It shares no token with reads of the state, which an edit may hold."""
+        self.gather(now)
+        self.intake.submit(b"", future)
+        self.table_reads = 1
+        self.gather(now)
 
     def add_forwarded(self, token: Any, now: float) -> None:
         """Adds a read that needs no applying here, as a client's. `token` gets its index once that is committed."""
@@ -112,9 +123,10 @@ class Barriers:
         for index, batch in self.confirmed_reads:
             left = []
             for read in batch:
-                if index > (commit_index if read.is_forwarded else last_applied) or (
-                    self.may_serve is not None and read.is_of_state and not self.may_serve(read.deadline)
-                ):
+                if index > (commit_index if read.is_forwarded else last_applied):
+                    left.append(read)
+                elif self.may_serve is not None and read.is_of_state and not self.may_serve(read.deadline):
+                    read.is_held = True
                     left.append(read)
                 else:
                     self._answer((read.token, index if read.is_forwarded else [index] * read.token.count, None))
@@ -144,18 +156,18 @@ class Barriers:
     def expire(self, now: float, *, is_behind: bool = False) -> None:
         """Answers the reads whose time is over with an error. `is_behind`: this node sends none until it catches up."""
         if not self.is_idle:
-            self._fail_until(now, now, lambda is_confirmed: _late_read(is_confirmed or is_behind))
+            self._fail_until(now, now, lambda read, is_confirmed: _late_read(read, is_confirmed or is_behind))
 
     def fail_all(self, error: Exception) -> None:
         self.intake.is_held = True
-        self._fail_until(float("inf"), 0.0, lambda is_confirmed: error)
+        self._fail_until(float("inf"), 0.0, lambda read, is_confirmed: error)
 
-    def _fail_until(self, deadline: float, now: float, error: Callable[[bool], Exception]) -> None:
+    def _fail_until(self, deadline: float, now: float, error: Callable[[_Waiting, bool], Exception]) -> None:
 
         def live(batch: list[_Waiting], *, is_confirmed: bool = False) -> list[_Waiting]:
             for read in batch:
                 if read.deadline <= deadline:
-                    self._answer((read.token, None, error(is_confirmed)))
+                    self._answer((read.token, None, error(read, is_confirmed)))
             return [read for read in batch if read.deadline > deadline]
 
         self.gather(now)

@@ -9,7 +9,8 @@ import sys
 from collections.abc import Callable
 from functools import partial
 
-from raftfast.core.member import FeedClient
+from raftfast.core.member import FeedClient, Need
+from raftfast.errors import InvariantViolation
 from raftfast.messages import Module
 from raftfast.runtime.driver import Driver
 from raftfast.runtime.ready import is_ready, leads
@@ -26,9 +27,6 @@ Later = Callable[[float, Callable[[], None]], object]
 
 BUDGET = 10
 """Comparisons for awaited reads take at most 1 / BUDGET of the time, as do periodic digests of an unagreed program."""
-
-_START_TIMEOUTS = 10
-"""Node timeouts for which a start waits for a verdict, as long as nothing has differed."""
 
 WAY_OUT = (
     "If this lasts, the edit has changed what a command does: pause its calls, or start the previous release and "
@@ -61,22 +59,29 @@ class Edits:
         self._own = Unconfirmed(member, self._code)
         self.witnesses = Witnesses(driver, send, code, self._own)
         self.witnesses.on_held = self._poll_later
+        if watch is not None:
+            self.witnesses.is_kept = watch.is_kept
         self._is_polling = False
         self._wished_at = -math.inf
         self._has_reads = False
         """Whether a read has had to wait since the last verdict."""
+        self._reads_urgent_at = math.inf
+        """When half of the time of the oldest such read is over."""
         self._stopped_until = -math.inf
         """While nothing is applied until a verdict comes: when to go on without it."""
         self._brief_stops = 0
-        self._is_starting = not isinstance(member, FeedClient)
+        self._needs_witness = False
+        """Whether the last matching verdict was an unconfirmed state. Callers have waited for that round already."""
+        self._is_starting = True
         self._start_ends_at = math.inf
         digests.basis = self.basis
         if self._code.source:
             self._code.on_change = self._on_change
-            member.doubt.has_seen_difference = lambda: self._code.difference() is not None
+            member.doubt.has_seen_difference = self._code.has_differed
+            member.doubt.absent_voters = self._code.absent
             member.doubt.edited_until = lambda: self._own.checked_until if self._own.will_vouch else sys.maxsize
-            member.doubt.on_edited_until = self._on_edited_until
-            member.raft.first_kept = self._first_kept
+            member.doubt.on_notice = partial(self._on_change, False)
+            member.raft.first_kept = lambda: self._own.first  # a snapshot would replace the state of a voter that lags
             self._on_change(False)
 
     def basis(self) -> Basis:
@@ -85,7 +90,7 @@ class Edits:
 
     @property
     def may_vote(self) -> bool:
-        return not self._own.is_recording
+        return not self._own.is_recording and self.witnesses.is_kept(self._member.raft.last_applied)
 
     @property
     def wants_verdict(self) -> bool:
@@ -101,16 +106,6 @@ class Edits:
             self._update_start()
             self._later(0.0, self._poll)
 
-    def _first_kept(self) -> int:
-        """An absent voter may have the only right state. It must catch up by entries: a snapshot would replace that."""
-        first = self._own.first
-        return first if first and self._code.difference() is not None else 0
-
-    def _on_edited_until(self, index: int) -> None:
-        if index != self._own.edited_until:
-            self._own.edited_until = index
-            self._on_change(False)
-
     def _set_hooks(self, *, is_on: bool) -> None:
         member = self._member
         member.applier.on_commands = self._own.on_commands if is_on else None
@@ -125,8 +120,10 @@ class Edits:
         if self._code.source and leads(member) and self._own.is_in_force:
             self._code.complete()
         self._update_start()
+        if member.applier.on_commands is None and not self._own.will_vouch:  # it has become a learner
+            self._on_change(False)
         if member.applier.on_commands is not None:
-            if member.node_id in member.raft.voters and not self._own.will_vouch and self._is_cheap:
+            if member.node_id in member.raft.voters and (self._code.absent() or not self._own.will_vouch):
                 self._ask(is_urgent=False)
             self._poll()
 
@@ -151,26 +148,31 @@ class Edits:
             self.witnesses.on_confirmed(has_witness=False)
             self._go_on()
         if self._is_only_voter and not member.raft.doubt:
-            own.confirm(member.raft.last_applied, may_end=True)
+            own.confirm(member.raft.last_applied)
             self._put_in_force(now)
+            if self._code.absent():
+                self._code.note_absent({})
         if -math.inf < self._stopped_until < now:
             self._go_on()
         self.witnesses.poll(now)
         self._update_start()
+        if member.doubt.send_notice():
+            self._driver.schedule()
         held = member.proposals.pending.held_answers
         is_pending = own.is_in_force and own.first > 0  # one verdict ends that
         is_voter = member.node_id in member.raft.voters
         has_calls = self.witnesses.needs_comparison
         # A client may keep its code for days, so its calls keep to the budget if they can.
         may_not_wait = (has_calls or is_pending) if is_voter else (has_calls and not self._is_cheap)
-        is_urgent = may_not_wait or member.doubt.start_waits_for
         self._has_reads &= bool(member.barriers.confirmed_reads)
+        may_not_wait |= self._needs_witness and (has_calls or self._has_reads)
+        is_urgent = may_not_wait or member.doubt.start_waits_for or (self._has_reads and now > self._reads_urgent_at)
         needs_verdict = is_urgent or is_pending or has_calls or self._has_reads
         if needs_verdict and now > self._wished_at + self._config.heartbeat_interval / 2:
             self._ask(is_urgent=bool(is_urgent) and not own.is_wrong)
         if needs_verdict or held or own.is_recording or self._stopped_until > -math.inf:
             self._poll_later()
-        elif own.will_vouch and not member.installing:
+        elif own.will_vouch and not (member.installing or self._code.absent()):
             own.has_differed = False
             self._set_hooks(is_on=False)
 
@@ -187,37 +189,37 @@ class Edits:
 
     @property
     def _is_cheap(self) -> bool:
-        """Whether a read can wait for a comparison that keeps to the budget."""
+        """Whether a call can wait for a comparison that keeps to the budget."""
         return BUDGET * self._digests.seconds < self._config.proposal_timeout / 2
 
     @property
     def _has_seen_difference(self) -> bool:
-        return self._own.has_differed or self._own.is_wrong or self._code.difference() is not None
+        return self._own.has_differed or self._own.is_wrong or self._code.has_differed()
 
     # ------------------------------------------------------------------ the start
 
     def _update_start(self) -> None:
-        """A rollout must not stop the last voter that can confirm the others, so it waits for this one."""
+        """A rollout must not stop the last voter that can confirm the others, so it waits for this one.
+
+        A client waits only to learn that its state can be compared.
+        """
         member = self._member
         own = self._own
         now = self._clock()
-        self._is_starting = self._is_starting and not is_ready(member, now)
-        if self._is_starting and not own.will_vouch and member.raft.leader_id and member.keeps_up(now):
-            patience = _START_TIMEOUTS * (self._config.node_timeout + self._digests.seconds)
-            self._start_ends_at = min(self._start_ends_at, now + patience)
-            if now > self._start_ends_at and not (own.first and self._has_seen_difference):
-                self._is_starting = False
+        if self._is_starting and (is_ready(member, now) or now > self._start_ends_at):
+            self._is_starting = False
         reason = ""
-        if self._is_starting and not own.will_vouch:
+        waits = self._code.other_commands() if isinstance(member, FeedClient) else not own.will_vouch
+        if self._is_starting and waits and self._code.exists():
             names = ", ".join(self._code.other_commands()) or "a command"
-            reason = f"waiting until a comparison confirms this member's state, because of an edit of {names}"
+            reason = f"waiting until a comparison confirms this node's state, because of an edit of {names}"
             reason += f". {WAY_OUT}" if self._has_seen_difference else ""
         if reason != member.doubt.start_waits_for:
             member.doubt.start_waits_for = reason
             self._later(0.0, self._driver.schedule)
 
     def _put_in_force(self, now: float) -> None:
-        if not self._own.is_in_force:
+        if self._code.other_commands():
             self._code.put()
             self._limit_start(now)  # a full disk refuses that write
 
@@ -229,19 +231,12 @@ class Edits:
     def _may_serve(self, deadline: float) -> bool:
         member = self._member
         if not (self._own.is_right_at(member.raft.last_applied) or self._is_only_voter):
-            is_in_time = self._is_cheap and self._clock() < deadline - self._config.node_timeout / 2
-            if is_in_time or self._has_seen_difference:
-                if not self._has_reads:
-                    self._has_reads = True
-                    self._driver.world.soon(self._ask_for_reads)
-                return False
-            member.count("reads_unconfirmed")
-            member.report(
-                "awaited reads no longer wait for a comparison, which takes too long. They may be wrong if this "
-                "release has changed what a command does; see docs/updating.md",
-                once="unconfirmed reads",
-            )
-        elif not self._own.is_in_force:
+            if not self._has_reads:
+                self._has_reads = True
+                self._reads_urgent_at = deadline - self._config.proposal_timeout / 2
+                self._driver.world.soon(self._ask_for_reads)
+            return False
+        if not self._own.is_in_force:
             self._stop_briefly()
         return True
 
@@ -283,7 +278,7 @@ class Edits:
     def on_digest_begun(self) -> None:
         """Applies nothing until the verdict if reads wait, or they would see later calls."""
         member = self._member
-        if member.barriers.confirmed_reads and not self._own.is_right_at(member.raft.last_applied) and self._is_cheap:
+        if member.barriers.confirmed_reads and not self._own.is_right_at(member.raft.last_applied):
             self._stopped_until = self._clock() + self._config.node_timeout / 2 + 3 * self._digests.seconds
             self._update_stop()
             self._poll_later()
@@ -300,34 +295,63 @@ class Edits:
         now = self._clock()
         if member.applier.on_commands is None:
             return
-        if verdict.form == digest.form and verdict.state != digest.state:
+        is_voter = member.node_id in member.raft.voters
+        has_witness = not verdict.basis.first
+        if verdict.form != digest.form or digest.form == NO_FORM:
+            is_own_state = is_voter and not has_witness and verdict.basis[:2] == digest.basis[:2]
+            if self._code.other_commands() or (digest.basis.first and not is_own_state):
+                self._on_unseen(has_witness=has_witness)
+                return
+        elif verdict.state != digest.state:
             if digest.basis.first:
                 own.on_overruled()
                 self.witnesses.on_overruled()
                 self._start_ends_at = math.inf
+            self._is_starting &= not isinstance(member, FeedClient)
+            self._update_start()
             self._go_on()
             return
-        if own.first and (verdict.form != digest.form or digest.form == NO_FORM):
-            member.report(
-                "this node's state can't be compared with that of the voters with other code for a command. If the "
-                "edit has changed what that command does, calls may be lost; see docs/updating.md",
-                once="edit",
-            )
-        is_voter = member.node_id in member.raft.voters
-        was_confirmed = not own.first
-        has_witness = not verdict.basis.first
-        own.confirm(index, may_end=has_witness or (is_voter and own.is_in_force))
-        if own.will_vouch and not was_confirmed and self._watch is not None:
-            member.doubt.confirmed_at = member.raft.last_applied
-            own.is_recording = not self._watch.record_confirmation()
-        if is_voter and verdict.basis.source == self._code.source:
+        # A crash undoes any other confirmation, and another unconfirmed state might count afterwards.
+        if has_witness or (is_voter and own.is_in_force):
+            self._confirm(index)
+        if is_voter and verdict.basis.source == self._code.source and self._code.other_commands():
             self._put_in_force(now)
-        elif verdict.basis.source == UNKNOWN or own.is_in_force:
+        elif is_voter and (verdict.basis.source == UNKNOWN or own.is_in_force):
             self._limit_start(now)
-        else:
+        elif has_witness:
             self._is_starting = False
+        if not has_witness:
+            self.witnesses.on_no_witness(index)
         if not own.is_recording:
             self.witnesses.on_confirmed(has_witness=has_witness)
             self._go_on()
+        self._needs_witness = not has_witness
         self._update_start()
         self._poll_later()
+
+    def _confirm(self, index: int) -> None:
+        own = self._own
+        was_confirmed = not own.first
+        own.confirm(index)
+        if own.will_vouch and not was_confirmed and self._watch is not None:
+            self._member.doubt.confirmed_at = self._member.raft.last_applied
+            own.is_recording = not self._watch.record_confirmation()
+
+    def _on_unseen(self, *, has_witness: bool) -> None:
+        """Takes a verdict that can't be compared with this process's state, and so confirms nothing."""
+        member = self._member
+        names = ", ".join(self._code.other_commands())
+        trouble = f"this release has other code for {names} than the cluster, and their states can't be compared"
+        if names and self._is_starting:
+            self._start_ends_at = math.inf
+            way_out = "raise the version, or edit the command in a separate release; see docs/updating.md"
+            self._later(0.0, partial(self._driver.fail, InvariantViolation(f"{trouble}: {way_out}")))
+        elif names:
+            member.report(f"{trouble}. Awaited reads fail until this process is updated", once="edit")
+        elif has_witness and not (member.installing or member.raft.doubt):
+            reason = "an edit of a command may have given it another state, which can't be compared"
+            if isinstance(member, FeedClient):
+                member.reload(reason)
+            else:
+                member.doubt.begin_for_code(reason, Need.SNAPSHOT, lambda term: True)
+        self._go_on()

@@ -17,7 +17,7 @@ class GracefulStop:
         self._last_call = last_call
         self.killed_at = 0
         """The last index of the log at this start, unless the run before has stopped gracefully."""
-        self._index = math.inf
+        self.index = math.inf
         """The index that the last snapshot must have."""
         self._answers = 0
         """`_own_answers` when that snapshot was ordered."""
@@ -30,7 +30,7 @@ class GracefulStop:
         raft = self._driver.member.raft
         sent = raft.commit_index  # the others may answer up to here
         yield from self._finish_answers()
-        self._index = max(sent, raft.last_applied, min(self.killed_at, raft.log.last_index))
+        self.index = max(sent, raft.last_applied, min(self.killed_at, raft.log.last_index))
         self._answers = self._own_answers()
         self._call = self._last_call()
         self._ordered_at = self._driver.world.clock()
@@ -54,7 +54,7 @@ class GracefulStop:
     def has_stored_answers(self) -> bool:
         """Returns whether the stored state has all calls that this run or a killed one has let anybody answer."""
         later = self._driver.member.raft.commit_index if self.has_later_answer() else 0
-        return self._driver.storage.stored_index >= max(self._index, later)
+        return self._driver.storage.stored_index >= max(self.index, later)
 
     def _own_answers(self) -> int:
         return sum(self._driver.member.proposals.pending.times.counts)

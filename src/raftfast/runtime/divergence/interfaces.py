@@ -1,6 +1,6 @@
 """The interfaces through which this package reaches a state machine's commands, and its own files."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from raftfast.runtime.storage import BackupHead, SnapshotFile
@@ -35,7 +35,7 @@ class CodeInForce:
     """A digest of this process's source alone, without blanks and colons."""
 
     on_change: Callable[[bool], None] = staticmethod(lambda is_switch: None)
-    """Is called when `other_commands` may have changed. It gets True while a command switches to other code."""
+    """Is called when the log may have changed the code or `absent`. It gets True while a command switches the code."""
 
     def exists(self) -> bool:
         """Returns whether the log names any code."""
@@ -57,18 +57,29 @@ class CodeInForce:
         """Returns the part of an answer that no harmless edit changes."""
         return answer
 
+    def is_error(self, answer: bytes) -> bool:
+        """Returns whether an answer stands for an error that its command declares."""
+        return False
+
     def put(self) -> None:
-        """Begins to switch to the code of this process. Like the two other writes, it may fail in silence."""
+        """Begins to switch to the code of this process. Like the other writes, it may fail in silence."""
 
     def complete(self) -> None:
         """Begins to write this code if the log names none, or lacks some of its commands. That is no switch."""
 
-    def difference(self) -> list[str] | None:
-        """Returns None unless other code has given a voter another state. Then returns the voters that had failed."""
-        return None
+    def has_differed(self) -> bool:
+        """Returns whether the log says that other code has given a voter another state."""
+        return False
 
-    def note_difference(self, failed: list[str] | None) -> None:
-        """Begins to write the result of `difference`."""
+    def note_difference(self, has_differed: bool) -> None:
+        """Begins to write the result of `has_differed`."""
+
+    def absent(self) -> Mapping[str, int]:
+        """Returns the voters that answer nothing unchecked, each with an index since which that holds, or 0."""
+        return {}
+
+    def note_absent(self, absent: Mapping[str, int]) -> None:
+        """Begins to write the result of `absent`, unless another write of it comes first."""
 
 
 class Code:

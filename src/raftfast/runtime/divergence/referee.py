@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 
-from raftfast.core.consensus import ProgressState
 from raftfast.core.member import Member
 
 from .digests import AGREED, Basis, Digest
@@ -34,20 +33,17 @@ def verdict_of(votes: Sequence[Digest], voter_count: int, standing: Digest | Non
     return votes[0] if is_complete and all(vote.program == AGREED for vote in votes) else None
 
 
-def verdict_among(
-    votes: Mapping[str, Digest], voters: Collection[str], absent: Collection[str], majority: Majority
-) -> Digest | None:
-    """Returns the state that counts, or None if these votes do not tell. Unconfirmed states outvote nobody."""
-    if 2 * len(votes) <= len(voters):
+def verdict_among(votes: Mapping[str, Digest], voter_count: int, majority: Majority) -> Digest | None:
+    """Returns the best state of these votes, or None if they do not tell. Unconfirmed states outvote nobody."""
+    if 2 * len(votes) <= voter_count:
         return None
     if confirmed := [vote for vote in votes.values() if not vote.basis.first]:
-        confirmed = [vote for vote in confirmed if vote.form == confirmed[0].form]
+        best = max(confirmed, key=lambda vote: vote.basis.is_in_force)
+        confirmed = [vote for vote in confirmed if vote.form == best.form]
         if len({vote.state for vote in confirmed}) == 1:
-            return confirmed[0]
-        return majority(confirmed, len(voters) - len(votes) + len(confirmed))
-    if any(each not in votes and each not in absent for each in voters):
-        return None  # that voter may have answered later calls
-    return max(votes.values(), key=lambda vote: vote.basis)
+            return best
+        return majority(confirmed, voter_count - len(votes) + len(confirmed))
+    return max(votes.values(), key=lambda vote: (vote.basis, vote.state))  # a repeated round must choose the same
 
 
 class Referee:
@@ -57,56 +53,106 @@ class Referee:
         self._member = member
         self._code = code
         self._bases: dict[str, tuple[Basis, int | None]] = {}
+        self._unknown_since: dict[str, float] = {}
+        """For each voter without a basis, the time of the first verdict that has found it so."""
         self._term = 0
 
     def note(self, node_id: str, basis: Basis, link: int | None = None) -> None:
-        """Takes what a member has last said of itself, on a `link` unless it is this one."""
+        """Takes the basis of a member's last digest, which came on a `link` unless it is this one's.
+
+        Pass an empty one if the member has given no digest.
+        """
         if self._term != self._member.raft.current_term:
             self._term = self._member.raft.current_term
             self._bases.clear()
+            self._unknown_since.clear()
+        self._bases[node_id] = basis, link
         if basis.source:
-            self._bases[node_id] = basis, link
+            self._unknown_since.pop(node_id, None)
 
-    def _basis_of(self, node_id: str) -> Basis | None:
-        """A basis ends with its link, because the member may have restarted with other code."""
-        basis, link = self._bases.get(node_id, (None, None))
-        return basis if link is None or link in self._member.links.infos else None
+    def _known_bases(self) -> dict[str, Basis]:
+        """Returns those of the voters. A basis ends with its link, because the member may restart with other code."""
+        member = self._member
+        return {
+            each: basis
+            for each, (basis, link) in self._bases.items()
+            if basis.source and each in member.raft.voters and (link is None or link in member.links.infos)
+            if not self._is_silent(each)
+        }
 
-    def _failed(self) -> set[str]:
-        """A voter that is back may answer calls, and become ready, before its mark is gone."""
-        marked = (node.id for node in self._member.state.nodes.values() if node.voter and node.failed)
-        return {each for each in marked if not self._member.raft.may_lead_next(each)}
+    def _is_silent(self, voter: str) -> bool:
+        """A voter that is back answers before the log stops marking it as failed."""
+        member = self._member
+        node = member.state.nodes.get(voter)
+        return node is not None and node.failed and voter != member.node_id and not member.raft.may_lead_next(voter)
 
-    def verdict(self, votes: Mapping[str, Digest], majority: Majority, now: float) -> Digest | None:
-        """Does `verdict_among`. Once an edit has made a difference, it waits for each voter that fails."""
-        raft = self._member.raft
-        killed = self._member.doubt.killed_members(now)
-        failed_before = self._code.difference()
-        absent = self._failed() | killed if failed_before is None else self._failed().intersection(failed_before)
-        # A snapshot replaces their states anyway, and calls must not wait for as long as that takes.
-        peers = {} if raft.leadership is None else raft.leadership.peers
-        absent |= {each for each, it in peers.items() if it.state is ProgressState.SNAPSHOT and it.linked} - killed
-        return verdict_among(votes, raft.voters, absent, majority)
+    def verdict(self, votes: Mapping[str, Digest], majority: Majority) -> Digest | None:
+        """Does `verdict_among`. An unconfirmed state counts only if no other voter may have answered a later call."""
+        member = self._member
+        best = verdict_among(votes, len(member.raft.voters), majority)
+        missing = sorted(member.raft.voters - votes.keys())
+        if all(vote.basis.first for vote in votes.values()):
+            first = max(vote.basis.first for vote in votes.values())
+            member.doubt.awaited_voters = [each for each in missing if member.doubt.may_have_answered(each, first)]
+        else:
+            member.doubt.awaited_voters = []
+        return None if member.doubt.awaited_voters else best
 
-    def wanted_source(self, verdict: Digest) -> str:
-        """Returns the source of most voters. If the code in force has no voter left, that of the verdict will do."""
+    def wanted_source(self, verdict: Digest, now: float) -> str:
+        """Returns the source of most voters. If the code in force has no voter left, that of the verdict will do.
+
+        No call is answered between a switch and the next verdict. So the source is `UNKNOWN` as long as that verdict
+        would have to wait for a voter.
+        """
         voters = self._member.raft.voters
-        live = sorted(voters - self._failed())
-        bases = [basis for basis in map(self._basis_of, live) if basis is not None]
-        for source, count in Counter(basis.source for basis in bases).most_common(1):
+        bases = self._known_bases()
+        absent = self._code.absent()
+        if absent != self._wanted_absent(now) or not all(each in bases or absent.get(each) for each in voters):
+            return UNKNOWN
+        for source, count in Counter(basis.source for basis in bases.values()).most_common(1):
             if 2 * count > len(voters):
                 return source
-        if len(bases) < len(live):
-            return UNKNOWN
-        return NO_MAJORITY if any(basis.is_in_force for basis in bases) else verdict.basis.source
+        return NO_MAJORITY if any(basis.is_in_force for basis in bases.values()) else verdict.basis.source
 
-    def on_verdict(self, verdict: Digest, votes: Collection[Digest]) -> None:
-        """Notes in the log that an edit has made a difference, or that no voter has such code any more."""
-        is_noted = self._code.difference() is not None
+    def _wanted_absent(self, now: float) -> dict[str, int]:
+        """Returns what `CodeInForce.absent` should be. A voter's index is written once its name is applied."""
+        member = self._member
+        bases = self._known_bases()
+        absent = self._code.absent()
+        unknown = sorted(member.raft.voters - bases.keys())
+        vouching = [basis.is_in_force and not basis.first for basis in bases.values()]
+        if all(vouching) and all(each in absent or self._is_silent(each) for each in unknown):
+            return {}
+        has_code_in_force = any(basis.is_in_force for basis in bases.values())
+
+        def is_away(voter: str) -> bool:
+            if self._is_silent(voter) or not (has_code_in_force or voter in member.links.outbound):
+                return True
+            return any(vouching) and now > self._unknown_since.setdefault(voter, now) + member.config.node_timeout
+
+        staying = {each: absent[each] or member.raft.last_applied for each in unknown if each in absent}
+        before = (
+            member.sessions.unconfirmed[0] - 1
+        )  # if all others have restarted together, nobody has listed it in time
+        for each in filter(member.doubt.may_know_better, unknown):
+            if member.doubt.is_down_since(each, before):
+                staying[each] = before
+        return {each: 0 for each in unknown if not all(vouching) and is_away(each)} | staying
+
+    def list_absent(self, now: float) -> None:
+        """Begins to bring `CodeInForce.absent` up to date. Call it once the voters have had time to answer."""
+        if (absent := self._wanted_absent(now)) != self._code.absent():
+            self._code.note_absent(absent)
+
+    def on_verdict(self, verdict: Digest, votes: Collection[Digest], now: float) -> None:
+        """Notes in the log which voters are absent from an edit, and whether that edit has made a difference."""
+        self._member.doubt.awaited_voters = []
+        self.list_absent(now)
         if any(vote.basis.first and verdict.overrules(vote) for vote in votes):
-            if not is_noted:
-                self._code.note_difference(sorted(self._failed()))
-        elif is_noted:
-            bases = map(self._basis_of, self._member.raft.voters - self._failed())
-            if all(basis and basis.is_in_force and not basis.first for basis in bases):
-                self._code.note_difference(None)
+            if not self._code.has_differed():
+                self._code.note_difference(True)
+        elif self._code.has_differed():
+            bases = self._known_bases()
+            is_complete = all(each in bases or self._is_silent(each) for each in self._member.raft.voters)
+            if is_complete and all(basis.is_in_force and not basis.first for basis in bases.values()):
+                self._code.note_difference(False)

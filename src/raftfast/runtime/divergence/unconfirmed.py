@@ -5,7 +5,7 @@ Their range is a note in the session table. So a snapshot has it, and it outlast
 
 from collections.abc import Sequence
 
-from raftfast.core.member import Member
+from raftfast.core.member import FeedClient, Member
 
 from .interfaces import CodeInForce
 
@@ -20,12 +20,8 @@ class Unconfirmed:
         """Whether the last confirmation does not count yet, because a crash would undo it."""
         self.checked_until = member.doubt.confirmed_at
         """Up to this index, only the state was compared, so the answers in the session table may be wrong."""
-        self.edited_until = 0
-        """Up to this index, a client counts as having other code, because its member does. Perhaps no voter is left
-        that gives those calls the meaning in force.
-        """
         self.has_differed = False
-        """Whether this process's code has given another answer or state than the code in force."""
+        """Whether this process's code has given another state than the code in force."""
         self._wrong: object = None
         """The session table of a state that is known to be wrong."""
 
@@ -36,7 +32,21 @@ class Unconfirmed:
 
     @property
     def is_in_force(self) -> bool:
-        return not self._code.other_commands() and self.edited_until <= self._member.raft.last_applied
+        """Whether the next calls leave a confirmed state confirmed."""
+        return not (self._code.other_commands() or self._is_unbacked(self._member.raft.last_applied + 1))
+
+    def _is_unbacked(self, index: int) -> bool:
+        """Returns whether the voters may give an entry another meaning without asking this process, whatever its code.
+
+        They wait only for each other, and for none that is absent. So a client relies on its member, and a learner on
+        the voters.
+        """
+        member = self._member
+        absent = self._code.absent()
+        backer = member.node_id if member.node_id in member.raft.voters else member.raft.leader_id
+        if isinstance(member, FeedClient):
+            backer = None if member.upstreams.current is None else member.upstreams.current.info.node_id
+        return index <= member.doubt.backers_edited_until() or (backer in absent if backer else bool(absent))
 
     @property
     def will_vouch(self) -> bool:
@@ -55,7 +65,7 @@ class Unconfirmed:
     def on_commands(self, index: int, commands: Sequence[bytes]) -> None:
         """Is `Applier.on_commands`."""
         code = self._code
-        if code.has_other_calls(commands) or (index <= self.edited_until and any(map(code.may_have_calls, commands))):
+        if code.has_other_calls(commands) or (self._is_unbacked(index) and any(map(code.may_have_calls, commands))):
             self.add(index)
 
     def add(self, index: int) -> None:
@@ -63,19 +73,16 @@ class Unconfirmed:
         if index > self._member.doubt.confirmed_at:
             self._member.sessions.unconfirmed = self.first or index, index
 
-    def confirm(self, index: int, *, may_end: bool) -> None:
-        """Notes that the state was right after this entry. Unless the range `may_end`, the next entry stays in it."""
+    def confirm(self, index: int) -> None:
+        """Notes that the state was right after this entry."""
         first, last = self._member.sessions.unconfirmed
         self._wrong = None
         if first:
             self.checked_until = max(self.checked_until, min(last, index)) if first <= index else self.checked_until
             first = max(first, index + 1)
-            has_ended = may_end and (last <= index or first == last > self._member.raft.last_applied)
+            has_ended = last <= index or first == last > self._member.raft.last_applied
             self._member.sessions.unconfirmed = (0, 0) if has_ended else (first, max(first, last))
 
-    def on_other_outcome(self) -> None:
-        self.has_differed = True
-
     def on_overruled(self) -> None:
-        self.has_differed |= not self.is_in_force
+        self.has_differed |= bool(self._code.other_commands())
         self._wrong = self._member.sessions

@@ -27,7 +27,11 @@ _QUESTION = 16  # a client takes the lower types for those of its feed
 _REPORT = 17
 
 _UNKNOWN = b"?"
-_AGREED, _OTHER = b"agreed", b"other"
+
+_KINDS = b":"
+"""Begins the last field of a report, which has a letter for each result. raftfast 0.19 sends another word there."""
+
+_FAILED, _TRUE, _FALSE, _VALUE = b"etfv"
 
 _OTHER_CODE = "this process runs other code for a command than most voters"
 _OTHER_STATE = "has got another state"
@@ -53,6 +57,8 @@ class Witnesses:
         self._own = own
         self._held = driver.member.proposals.pending.held_answers
         self.on_held: Callable[[], None] = lambda: None
+        self.is_kept: Callable[[int], bool] = lambda index: True
+        """`CodeWatch.is_kept`."""
         self._unasked: list[_Question] = []
         self._witness = ""
         """The member that has reported last. It alone is asked, until a report is late."""
@@ -123,6 +129,11 @@ class Witnesses:
         """Lets the answers go that a comparison has confirmed, unless a witness will report their outcome."""
         self._end(lambda held: (held.needs_state or not has_witness) and self._is_still_right(held), None)
 
+    def on_no_witness(self, index: int) -> None:
+        """Takes note that no voter has applied the entries up to `index` to a confirmed state."""
+        for held in self._held:
+            held.needs_state |= held.index <= index
+
     def on_overruled(self) -> None:
         self._end(lambda held: held.needs_state, _OTHER_STATE)
 
@@ -141,25 +152,35 @@ class Witnesses:
             self._driver.world.answer(member.answers)
 
     def _on_reports(self, node_id: str, lines: Iterable[list[bytes]]) -> None:
-        reports = {key: (outcome, program) for key, outcome, program in lines}
+        reports = {key: (outcome, kinds) for key, outcome, kinds in lines}
         self._witness = node_id
         for key in [each for each in reports if each in self._relayed]:
             self._send(self._relayed.pop(key)[0], Module(OUTCOMES, _REPORT, b" ".join((key, *reports[key]))))
+        # Later calls may erase a difference before the states are compared. So equal states excuse another result only
+        # if nothing suggests that the call has had another effect.
+        has_differed = self._own.has_differed or self._code.in_force.has_differed()
         same, other = set(), set()
         for held in self._held:
             if held.key in reports:
-                outcome, program = reports[held.key]
-                own = self._outcome(held.results or [None] * held.token.count)
+                outcome, kinds = reports[held.key]
+                results = held.results or [None] * held.token.count
+                own = self._outcome(results)
                 if _UNKNOWN != own == outcome:
                     same.add(held)
-                elif _UNKNOWN not in (own, outcome) and program == _AGREED and self._code.is_agreed():
+                elif _UNKNOWN not in (own, outcome) and (has_differed or _contradict(self._kinds(results), kinds)):
                     other.add(held)
-                else:  # another program may return a record with more fields
+                else:
                     held.needs_state = True
         self._end(same.__contains__, None)
-        if other:
-            self._own.on_other_outcome()
-            self._end(other.__contains__, "has got another answer")
+        self._end(other.__contains__, "has got another answer")
+
+    def _kinds(self, results: Sequence[Any]) -> bytes:
+        def kind_of(result: Any) -> int:
+            if isinstance(result, bytes) and not self._code.in_force.is_error(result):
+                return {b"true": _TRUE, b"false": _FALSE}.get(result, _VALUE)
+            return _VALUE if result is None else _FAILED
+
+        return _KINDS + bytes(map(kind_of, results))
 
     def _outcome(self, results: Sequence[Any]) -> bytes:
         """The session table keeps no text of an error, so all failures are equal."""
@@ -201,12 +222,14 @@ class Witnesses:
         member = self._member
         own = self._own
         long_ago = self._clock() - member.config.node_timeout
-        program = _AGREED if self._waiting and self._code.is_agreed() else _OTHER
         lines: dict[int, list[bytes]] = {}
         for (link, question), since in list(self._waiting.items()):
             is_applied = question.at <= member.raft.last_applied and not member.installing
-            if is_applied and question.at > own.checked_until and own.is_right_at(question.at):
-                lines.setdefault(link, []).append(b" ".join((question.key, self._stored_outcome(question), program)))
+            is_right = question.at > own.checked_until and own.is_right_at(question.at)
+            if is_applied and is_right and self.is_kept(question.at):
+                results = self._stored_results(question)
+                found = (_UNKNOWN, _KINDS) if results is None else (self._outcome(results), self._kinds(results))
+                lines.setdefault(link, []).append(b" ".join((question.key, *found)))
             elif since > long_ago and not is_applied:
                 continue
             del self._waiting[link, question]  # without a report, the asker repeats it
@@ -214,13 +237,19 @@ class Witnesses:
         for link, reports in lines.items():
             self._send(link, Module(OUTCOMES, _REPORT, b"\n".join(reports)))
 
-    def _stored_outcome(self, question: _Question) -> bytes:
+    def _stored_results(self, question: _Question) -> Sequence[Any] | None:
         known = self._member.sessions.status_of(question.key[:40].decode(), int(question.key[41:]))
         if not (isinstance(known, Duplicate) and known.kept) or question.size > batch.MAX_ENTRY_COMMANDS:
-            return _UNKNOWN
+            return None
         if known.result is None:
-            return self._outcome([None] * question.size)
+            return [None] * question.size
         try:
-            return self._outcome(batch.unpack_results(known.result, question.size))
+            return batch.unpack_results(known.result, question.size)
         except ValueError:  # the question has another number of commands than the entry
-            return _UNKNOWN
+            return None
+
+
+def _contradict(own: bytes, reported: bytes) -> bool:
+    """Returns whether a call has failed on one side only, or has returned True on one and False on the other."""
+    pairs = {frozenset(pair) for pair in zip(own, reported, strict=False) if pair[0] != pair[1]}
+    return reported.startswith(_KINDS) and any(_FAILED in pair or _VALUE not in pair for pair in pairs)
