@@ -263,14 +263,6 @@ class Unchanged(Message):
 
 
 @_message
-class ForgetVoter(Message):
-    """Asks the leader to remove a voter's vote, and then to forget it."""
-
-    node_id: str
-    shard_epoch: int
-
-
-@_message
 class ReadIndex(Message):
     """Asks the leader for a confirmed commit index (PROTOCOL 5.6). A process never uses the same `number` twice."""
 

@@ -61,7 +61,7 @@ def _case_groups(name: str) -> tuple[int, str]:
 def test_every_message_class_is_there() -> None:
     classes = {name for name, value in vars(messages).items() if inspect.isclass(value)}
     classes = {name for name in classes if issubclass(getattr(messages, name), messages.Message)}
-    assert len(classes) == 32
+    assert len(classes) == 31
     assert classes <= set(wire_py.__all__)
 
 

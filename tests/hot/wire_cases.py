@@ -117,7 +117,6 @@ sendable: st.SearchStrategy[messages.Message] = st.one_of(
     st.builds(messages.Propose, entries()),
     st.builds(messages.Reject, st.sampled_from(["conflict", "transfer", "full", "rejected"]), entries()),
     st.builds(messages.Unchanged, numbers, entries()),
-    st.builds(messages.ForgetVoter, ids, numbers),
     st.builds(messages.FailoverPaused, signed_numbers),
     st.builds(messages.ReadIndex, numbers),
     st.builds(messages.ReadIndexOk, numbers, numbers),

@@ -151,7 +151,6 @@ MESSAGES: dict[str, messages.Message] = {
     "welcome": messages.Welcome(),
     "meet rejected": messages.MeetRejected(),
     "removed": messages.Removed(100_000, 7),
-    "forget voter": messages.ForgetVoter(ID, 3),
     "failover prepare": messages.FailoverPrepare(),
     "failover paused": messages.FailoverPaused(1_000_000),
 }

@@ -7,6 +7,7 @@ from typing import cast
 from raftfast.errors import EntryError, ParseError, StorageError
 from raftfast.hot import nodesconf
 from raftfast.records import Address, HardState, NodeRecord, NodesConf, OpenSlots
+from raftfast.valkey_dialect import came_from_server, long_id
 from raftfast.version import since
 
 from .consensus import Standing
@@ -70,6 +71,7 @@ class Origin:
 
     `entries` are the (index, term, line) above `last_applied`. `claimed_slots` are the slots that a joiner claims once
     it is a member. `is_fresh` means that the node has nothing yet except its identity and perhaps slots.
+    `has_servers` is that of `Raft`, and `heir` that of `Context`.
     """
 
     identity: Identity
@@ -83,6 +85,8 @@ class Origin:
     claimed_slots: tuple[tuple[int, int], ...] = ()
     is_fresh: bool = False
     open_slots: OpenSlots = field(default_factory=OpenSlots)
+    has_servers: bool = False
+    heir: str | None = None
 
     @classmethod
     def fresh(cls, identity: Identity, slots: tuple[tuple[int, int], ...] = ()) -> Origin:
@@ -137,10 +141,12 @@ class Origin:
             hard_state,
             last_applied,
             number.get("snapshotTerm", 0),
-            text.get("clusterId") or _founder_shard(conf),
+            long_id(text.get("clusterId", "")) or _founder_shard(conf),
             conf.entries,
             myself.slots if standing is Standing.JOINER else (),
             open_slots=OpenSlots(myself.migrating, myself.importing),
+            has_servers="hasServers" in text or came_from_server(long_id(text.get("clusterId", ""))),
+            heir=text.get("heir"),
         )
 
 

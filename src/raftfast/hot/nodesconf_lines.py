@@ -15,6 +15,7 @@ from raftfast.config import BUS_PORT_OFFSET
 from raftfast.errors import ParseError
 from raftfast.messages import ENTRY_TYPES, RAW_TYPES
 from raftfast.records import SLOTS, Address, NodeRecord
+from raftfast.valkey_dialect import is_short_id
 from raftfast.version import LEVELS
 
 U64_MAX = (1 << 64) - 1
@@ -434,7 +435,7 @@ def _var_of(name: str, value: bytes) -> int | str:
         return decimal(value, U64_MAX, name)
     if kind == "boolean":
         return decimal(value, 1, name)
-    if kind == "id":
+    if kind == "id" and not (name == "clusterId" and is_short_id(_text(value))):
         return _text(_check_id(value, name))
     if kind == "file" and _APP_FILE.fullmatch(value) is None:
         raise ParseError(f"{name} {_shown(value)} is not of the form app-<index>-<16 hex digits>")

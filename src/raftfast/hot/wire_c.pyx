@@ -6,6 +6,8 @@ The codec checks only the form of messages (PROTOCOL 1 and 2). It does not know 
 message, or what follows from it. It uses no sockets and no clock. Its only state is the bytes of an incomplete frame.
 `LinkBase` passes frames and messages between a transport and the owner of a link, and counts them.
 
+A Valkey server's frames differ in a few fields. Pass its bytes through `valkey_dialect.Translator.read` first.
+
 Change `wire_py` together with this module: both have the same surface, and refuse the same bytes with the same errors.
 
 Memory safety. A `Span` never owns the memory that it points to. When decoding, that memory is the caller's buffer (held
@@ -35,7 +37,6 @@ from raftfast.messages import (
     AppendEntriesAck,
     FailoverPaused,
     FailoverPrepare,
-    ForgetVoter,
     Hello,
     Hi,
     InstallSnapshot,
@@ -358,6 +359,8 @@ cdef tuple _newest = (None, b"")
 cdef class LinkBase:
     """The part of a link that runs for each message: it encodes, decodes and counts. Its transport has the socket.
 
+    A subclass may set `_translate_in` and `_translate_out`, through which all bytes then pass.
+
     Invariant: never more than `max_buffer` bytes wait to be sent.
     """
 
@@ -367,6 +370,8 @@ cdef class LinkBase:
     cdef public Py_ssize_t max_buffer
     cdef public object _owner
     cdef public object _transport
+    cdef public object _translate_in
+    cdef public object _translate_out
     cdef readonly FrameDecoder _decoder
 
     def __init__(self, owner, stats, max_frame, max_buffer):
@@ -404,6 +409,8 @@ cdef class LinkBase:
         if transport is None or self.close_reason is not None or transport.is_closing():
             stats.unsent += len(messages)
             return False
+        if self._translate_out is not None:
+            data = self._translate_out(data)
         if PyBytes_GET_SIZE(data) > self.max_buffer - <Py_ssize_t>transport.get_write_buffer_size():
             stats.unsent += len(messages)
             self.on_overflow()
@@ -425,7 +432,7 @@ cdef class LinkBase:
         stats.bytes_in += len(data)
         fault = None
         try:
-            messages = self._decoder.feed(data)
+            messages = self._decoder.feed(data if self._translate_in is None else self._translate_in(data))
         except ProtocolError as error:
             fault = error
             messages = list(error.messages)

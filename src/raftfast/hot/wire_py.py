@@ -4,6 +4,8 @@ The codec checks only the form of messages (PROTOCOL 1 and 2). It does not know 
 message, or what follows from it. It uses no sockets and no clock. Its only state is the bytes of an incomplete frame.
 `LinkBase` passes frames and messages between a transport and the owner of a link, and counts them.
 
+A Valkey server's frames differ in a few fields. Pass its bytes through `valkey_dialect.Translator.read` first.
+
 Change `wire_c` together with this module: both have the same surface, and refuse the same bytes with the same errors.
 """
 
@@ -23,7 +25,6 @@ from raftfast.messages import (
     AppendEntriesAck,
     FailoverPaused,
     FailoverPrepare,
-    ForgetVoter,
     Hello,
     Hi,
     InstallSnapshot,
@@ -59,7 +60,6 @@ __all__ = [
     "AppendEntriesAck",
     "FailoverPaused",
     "FailoverPrepare",
-    "ForgetVoter",
     "FrameDecoder",
     "Hello",
     "Hi",
@@ -626,7 +626,6 @@ _FORMS = (
     _Form(b"PROPOSE", Propose, (), _decode_propose, _encode_with_entry),
     _Form(b"REJECT", Reject, (_Field("reason", _REASON),), _decode_answer, _encode_with_entry),
     _Form(b"UNCHANGED", Unchanged, _number_fields("index"), _decode_answer, _encode_with_entry),
-    _tokens(b"FORGET_VOTER", ForgetVoter, _Field("node_id", _ID), *_number_fields("shard_epoch")),
     _tokens(b"READ_INDEX", ReadIndex, *_number_fields("number")),
     _tokens(b"READ_INDEX_OK", ReadIndexOk, *_number_fields("number", "index")),
     _tokens(b"READ_INDEX_NO", ReadIndexNo, *_number_fields("number")),
@@ -814,10 +813,22 @@ class FrameDecoder:
 class LinkBase:
     """The part of a link that runs for each message: it encodes, decodes and counts. Its transport has the socket.
 
+    A subclass may set `_translate_in` and `_translate_out`, through which all bytes then pass.
+
     Invariant: never more than `max_buffer` bytes wait to be sent.
     """
 
-    __slots__ = ("_decoder", "_owner", "_transport", "close_reason", "max_buffer", "max_frame", "stats")
+    __slots__ = (
+        "_decoder",
+        "_owner",
+        "_translate_in",
+        "_translate_out",
+        "_transport",
+        "close_reason",
+        "max_buffer",
+        "max_frame",
+        "stats",
+    )
 
     def __init__(self, owner: Any, stats: Any, max_frame: int, max_buffer: int) -> None:
         """`owner` has the method `link_messages`, and `stats` the counters of `net.LinkStats`."""
@@ -829,6 +840,8 @@ class LinkBase:
         self._owner = owner
         self._decoder = FrameDecoder(max_frame)
         self._transport: Any = None
+        self._translate_in: Callable[[bytes], bytes] | None = None
+        self._translate_out: Callable[[bytes], bytes] | None = None
 
     def send(self, message: Message) -> bool:
         """Sends one message. Returns whether it was passed to the socket.
@@ -854,6 +867,8 @@ class LinkBase:
         if transport is None or self.close_reason is not None or transport.is_closing():
             self.stats.unsent += len(messages)
             return False
+        if self._translate_out is not None:
+            data = self._translate_out(data)
         if len(data) > self.max_buffer - transport.get_write_buffer_size():
             self.stats.unsent += len(messages)
             self.on_overflow()
@@ -875,7 +890,7 @@ class LinkBase:
         self.stats.bytes_in += len(data)
         fault = None
         try:
-            messages = self._decoder.feed(data)
+            messages = self._decoder.feed(data if self._translate_in is None else self._translate_in(data))
         except ProtocolError as error:
             fault = error
             messages = list(error.messages)

@@ -128,7 +128,6 @@ def test_voter_history_agrees_with_a_replay_of_the_log(base: frozenset[str], ste
         assert history.newest_change() == max(changes, default=0)
         for node in IDS:
             assert (node in history) == (node in history.current)
-            assert history.others(node) == history.current - {node}
             for commit in range(forgotten, len(log) + 1):
                 out = node not in replay(len(log)) and any(node in replay(i - 1) for i in changes if i > commit)
                 assert history.removed_since(commit, node) == out
@@ -246,7 +245,7 @@ PROGRESS_STEPS = st.lists(
     st.one_of(
         st.tuples(st.just("send"), st.integers(0, 4)),
         st.tuples(st.just("ack"), st.integers(0, 30)),
-        st.tuples(st.sampled_from(["up", "down", "snapshot", "echo"]), st.just(0)),
+        st.tuples(st.sampled_from(["up", "down", "snapshot", "answer"]), st.just(0)),
         st.tuples(st.just("probe"), st.integers(1, 30)),
     ),
     max_size=60,
@@ -272,8 +271,8 @@ def test_progress_keeps_its_invariants(steps: list[tuple[str, int]]) -> None:
             if progress.state is ProgressState.PROBE:
                 progress.state = ProgressState.REPLICATE
             flying = [(last, size) for last, size in flying if last > progress.match_index]
-        elif kind == "echo":
-            progress.echoes_rounds = True
+        elif kind == "answer":
+            progress.answered_link = True
         elif kind == "probe":
             progress.probe_from(max(number, progress.match_index + 1))
             flying = []
@@ -313,26 +312,26 @@ def test_new_link_resets_what_was_sent_on_the_old_one() -> None:
     progress.on_link_down()
     progress.on_link_up()
     assert (progress.sent_index, progress.sent_commit, progress.match_index, progress.next_index) == (0, 0, 7, 8)
-    assert (progress.echoes_rounds, progress.unanswered, progress.answered_link) == (None, False, False)
+    assert (progress.unanswered, progress.answered_link) == (False, False)
 
 
 @pytest.mark.parametrize("state", ProgressState)
 @pytest.mark.parametrize("linked", [False, True])
 @pytest.mark.parametrize("unanswered", [False, True])
-@pytest.mark.parametrize("echoes", [None, False, True])
+@pytest.mark.parametrize("answered", [False, True])
 @pytest.mark.parametrize("lost", [False, True])
 def test_may_send_and_may_heartbeat_for_every_state_of_a_member(
-    state: ProgressState, linked: bool, unanswered: bool, echoes: bool | None, lost: bool
+    state: ProgressState, linked: bool, unanswered: bool, answered: bool, lost: bool
 ) -> None:
     progress = Progress(5, 0.0)
     progress.state, progress.linked, progress.unanswered = state, linked, unanswered
-    progress.echoes_rounds, progress.lost_log = echoes, lost
+    progress.answered_link, progress.lost_log = answered, lost
     served = linked and not lost
-    one_at_a_time = state is ProgressState.PROBE or echoes is not True
+    one_at_a_time = state is ProgressState.PROBE or not answered
     assert progress.may_send(8, 100) == (
         served and state is not ProgressState.SNAPSHOT and not (one_at_a_time and unanswered)
     )
-    assert progress.may_heartbeat() == (served and (echoes is True or not unanswered))
+    assert progress.may_heartbeat() == (served and (answered or not unanswered))
 
 
 # ---------------------------------------------------------------------- trimming

@@ -17,11 +17,9 @@ from raft_steps import (
     lines,
     messages,
     refusing,
-    sent,
 )
 from raft_world import World
 
-from raftfast.core.consensus import ProgressState
 from raftfast.core.consensus.leading import Leadership, Progress
 from raftfast.errors import Dropped, InvariantViolation
 from raftfast.messages import AppendEntries, AppendEntriesAck
@@ -191,15 +189,13 @@ def test_long_tail_of_older_terms_is_corrected_in_few_round_trips(log_class: typ
 # ---------------------------------------------------------------------- messages in flight
 
 
-def test_member_on_a_new_link_gets_one_message_at_a_time_until_it_echoes_a_round(log_class: type) -> None:
-    """PROTOCOL 5.2: the new link may lead to another kind of server, which does not echo rounds."""
+def test_member_on_a_new_link_gets_one_message_at_a_time_until_it_answers(log_class: type) -> None:
     progress = Progress(5, 0.0)
     progress.on_link_up()
-    progress.echoes_rounds, progress.refusals = True, 3
+    progress.answered_link, progress.refusals = True, 3
     assert progress.may_heartbeat()
     progress.on_link_down()
     progress.on_link_up()
-    assert progress.echoes_rounds is None
     assert progress.refusals == 0
     progress.sent(4, 0, 0, 0)
     assert not progress.may_heartbeat()
@@ -228,19 +224,6 @@ def test_hashicorp_541_messages_in_flight_stay_within_the_configured_limits(log_
 
 
 # ---------------------------------------------------------------------- commits
-
-
-def test_success_of_a_valkey_member_with_a_foreign_tail_does_not_count_as_a_copy(log_class: type) -> None:
-    """Older Valkey servers answer a success with the end of their own log, and commit up to there (PROTOCOL 5.3)."""
-    leadership, progress = refusing(log_class)
-    while sent(leadership):
-        leadership.on_ack("2", AppendEntriesAck(2, False, 25, 0), 0.0)
-    assert progress.state is ProgressState.SNAPSHOT
-    (heartbeat,) = sent(leadership, beat=2)
-    assert (heartbeat.prev_log_index, heartbeat.leader_commit) == (0, 0)
-    leadership.on_ack("2", AppendEntriesAck(2, True, 25, 0), 0.0)
-    assert progress.match_index == 0
-    assert progress.acked_round == 2
 
 
 def test_success_counts_only_up_to_what_was_sent_on_the_link(log_class: type) -> None:

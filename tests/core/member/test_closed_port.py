@@ -83,6 +83,6 @@ def test_leader_serves_between_attempts_that_fail() -> None:
 
 def test_valkey_leader_gets_no_notice() -> None:
     world = refusing("abc", "ba")
-    world["b"].member.links.inbound[world["a"].id].cluster = None
+    world["b"].member.links.inbound[world["a"].id].is_valkey = True
     world.run(3 * T)
     assert not any(isinstance(message, Module) for *_, message in world.passed)

@@ -78,7 +78,7 @@ def of_raft(host: Host) -> dict[str, Any]:
                     "refusals",
                     "unanswered",
                     "answered_link",
-                    "echoes_rounds",
+                    "is_server",
                     "acked_round",
                     "fresh_at",
                     "lost_log",

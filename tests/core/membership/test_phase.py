@@ -68,7 +68,8 @@ def is_named(host: Host) -> None:
 
 
 def forgets_itself(host: Host) -> None:
-    host.member.lifecycle.on_entry_applied(99, NodeForget(host.id, 0), VerdictKind.VALID, host.wiring.now)
+    old = host.member.state.view()
+    host.member.lifecycle.on_entry_applied(99, NodeForget(host.id, 0), VerdictKind.VALID, old, host.wiring.now)
 
 
 def is_told_that_it_was_forgotten(host: Host) -> None:

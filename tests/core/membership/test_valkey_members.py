@@ -1,28 +1,28 @@
-"""Clusters of raftfast nodes and members of Valkey (PROTOCOL 8, 9), in virtual time.
+"""Clusters whose members speak Valkey's dialect (PROTOCOL 19), in virtual time. Upper-case names pass for servers.
 
 In most tests, the first named member invites the others and leads at first.
 """
 
-from __future__ import annotations
-
 import random
-from typing import Any
+from dataclasses import replace
 
 import pytest
 
-from raftfast.core.consensus import Standing
-from raftfast.core.metadata.entries import DelVoter, Entry, Failover, NodeForget, NodeInfo, SetReplicaOf, SlotChange
+from mixed import Mixed
+from raftfast.core.metadata.entries import (
+    AddVoter,
+    DelVoter,
+    Entry,
+    Failover,
+    NodeForget,
+    NodeInfo,
+    SetReplicaOf,
+    SlotChange,
+)
 from raftfast.core.phase import Phase
 from raftfast.errors import Conflict, MeetError, NotLinearizable, Rejected
-from raftfast.messages import AppendEntries, InstallSnapshot, Module, Propose, Unchanged
-from valkey_member import Mixed, Valkey
+from raftfast.messages import AppendEntries, AppendEntriesAck, Hello, InstallSnapshot, Module, Propose, Unchanged
 from wiring import Commands
-
-
-def valkey(world: Mixed, name: str) -> Valkey:
-    host: Any = world[name]
-    assert isinstance(host, Valkey)
-    return host
 
 
 def slots(world: Mixed, name: str, *numbers: int) -> Entry:
@@ -40,10 +40,7 @@ def replica_of(world: Mixed, replica: str, primary: str, *, seen_by: str = "a") 
 def take_many_slots(world: Mixed, name: str) -> None:
     """Creates so many entries that the leader trims its log."""
     for number in range(150):
-        if name.isupper():
-            world.done(valkey(world, name).wish(f"SLOT_CHANGE - 0 {world[name].id} 0 {number}"))
-        else:
-            world.done(world[name].entry(slots(world, name, number)))
+        world.done(world[name].entry(slots(world, name, number)))
 
 
 # ---------------------------------------------------------------------- a common log
@@ -51,9 +48,8 @@ def take_many_slots(world: Mixed, name: str) -> None:
 
 @pytest.mark.medium
 @pytest.mark.parametrize("names", ["aVW", "VWa", "VaW"])
-@pytest.mark.parametrize("newest", [False, True])
-def test_each_member_can_lead_and_commit_entries_with_the_others(names: str, newest: bool) -> None:
-    world = Mixed(names, newest=newest)
+def test_each_member_can_lead_and_commit_entries_with_the_others(names: str) -> None:
+    world = Mixed(names)
     world.form(names)
     for name in names:
         others = [each for each in names if each != name]
@@ -62,117 +58,76 @@ def test_each_member_can_lead_and_commit_entries_with_the_others(names: str, new
         world[name].start()
         world.agree()
     world.done(world["a"].entry(slots(world, "a", 1, 2)))
-    world.done(valkey(world, "V").wish(f"SLOT_CHANGE - 0 {world['V'].id} 0 3-4"))
-    assert [view[4] for _, view in sorted(world.agree().items())] == [[1, 2], [3, 4], []]
+    world.done(world["V"].entry(slots(world, "V", 3, 4)))
+    state = world.agree()
+    assert [state.slots_of(world[name].id) for name in "aVW"] == [((1, 2),), ((3, 4),), ()]
 
 
-def test_valkey_leader_that_has_forgotten_a_term_stops_no_member() -> None:
-    world = Mixed("VWa")
-    world.form("VWa")
-    for name in "VWa":
-        world[name].crash()
-    for name in "VW":
-        world[name].start()
-    world.until(lambda: world.leads("V") or world.leads("W"))
-    world.run(3.0)
-    world["a"].start()
-    world.agree()
-
-
-@pytest.mark.parametrize("is_far_behind", [False, True])
-def test_entries_that_a_valkey_leader_sends_before_hello_are_accepted(is_far_behind: bool) -> None:
-    world = Mixed("VWa", early=True)
-    world.form("VWa")
-    world["a"].crash()
-    if is_far_behind:
-        take_many_slots(world, "V")
-    world["a"].start()
-    world.agree(seconds=3.0)
-    if is_far_behind:
-        assert any(isinstance(message, InstallSnapshot) for _, to, message in world.passed if to == "a")
-
-
-def test_messages_before_hello_share_one_memory_limit() -> None:
-    world = Mixed("a", max_frame=9 << 20)
+@pytest.mark.parametrize(
+    ("message", "reason"),
+    [(Hello("f" * 40, "10.9.9.9:1@2"), "neither that of raftfast"), (Propose(b"NOOP"), "before identification")],
+)
+def test_peer_without_a_known_greeting_is_refused(message: Hello | Propose, reason: str) -> None:
+    world = Mixed("a")
     member = world["a"].member
-    for link in (901, 902, 903):
-        member.on_link_opened(link, None, f"10.9.9.{link - 900}", "10.0.0.1", world.now)
-        member.on_messages(link, [InstallSnapshot("f" * 40, 1, 5, 1, bytes(4 << 20))], world.now)
-    assert member.links.infos.keys() == {902, 903}
+    member.on_link_opened(901, None, "10.9.9.9", "10.0.0.1", world.now)
+    member.on_messages(901, [message], world.now)
+    ((link, text),) = member.orders.closes
+    assert link == 901
+    assert reason in text
 
 
-def needs_a_snapshot() -> Mixed:
-    """A cluster that `a` leads. `V`, a member of Valkey, is down, and the entries that it lacks are compacted."""
-    world = Mixed("aVW")
-    world.form("aVW")
-    world["V"].crash()
-    take_many_slots(world, "a")
+@pytest.mark.medium
+@pytest.mark.parametrize("names", ["aVW", "VaW"])
+def test_each_make_gets_a_snapshot_from_the_other(names: str) -> None:
+    world = Mixed(names)
+    world.form(names)
+    world[names[1]].crash()
+    take_many_slots(world, names[0])
     world.run(10.0)
-    return world
-
-
-@pytest.mark.medium
-def test_valkey_member_accepts_a_snapshot_and_the_entries_after_it() -> None:
-    world = needs_a_snapshot()
-    world["V"].start()
+    world[names[1]].start()
     world.agree()
-    world.done(world["a"].entry(slots(world, "a", 500)))
-    world.agree()
+    assert any(isinstance(message, InstallSnapshot) for _, to, message in world.passed if to == names[1])
 
 
-@pytest.mark.medium
-def test_valkey_member_gets_a_snapshot_only_after_it_has_answered() -> None:
-    """Its answer has no round, so two open messages would let it confirm a read that it never heard of."""
-    world = needs_a_snapshot()
-    a = world["a"]
-    read: list[Any] = []
-    run = a.run
-    a.run = lambda worker, *job: read.append(job) if worker == "pieces" else run(worker, *job)  # type: ignore[method-assign]
-    world["V"].start()
-    world.until(lambda: bool(read))
-    world.held = lambda sender, to, message: sender is world["V"]
-    world.run(0.2)  # a heartbeat leaves
-    seen = len(world.passed)
-    del a.run  # type: ignore[method-assign]
-    a.workers["pieces"].extend(read)
+def test_leader_finds_the_one_entry_that_a_server_has_not_compacted() -> None:
+    """The server's answers were lost, and it has stored its state since. It refuses each entry before that."""
+    world = Mixed("abV")
+    world.form("abV")
+    a, server = world["a"], world["V"]
+    world.held = lambda sender, to, message: sender is server
+    for number in range(3):
+        world.done(a.entry(slots(world, "a", number)))
     world.run(0.1)
-    assert not any(isinstance(message, InstallSnapshot) for _, _, message in world.passed[seen:])
+    stored = server.member.raft.last_applied
+    world.isolate("V")
     world.release()
-    world.agree()
+    world.done(a.entry(slots(world, "a", 9)))
+    came = server.came
+
+    def refuse_compacted(link, message) -> None:
+        if isinstance(message, AppendEntries) and message.prev_log_index < stored:
+            link.send(AppendEntriesAck(message.term, False, stored + 1, 0, message.round))
+        else:
+            came(link, message)
+
+    server.came = refuse_compacted  # type: ignore[method-assign]
+    world.done(a.entry(slots(world, "a", 10)))
+    world.heal()
+    assert world.agree().owner_of(10) == a.id
+
+
+def test_server_is_told_after_which_entry_it_may_repeat_a_conflict() -> None:
+    world = Mixed("abV")
+    world.form("abV")
+    stale = replica_of(world, "V", "a")
+    world.done(world["a"].entry(replica_of(world, "b", "a")))
+    token = world["V"].entry(stale)
+    world.until(lambda: token.answered)
+    assert ("V", b"REJECT conflict %d %b" % (world["a"].member.raft.log.last_index, stale.encode())) in world.frames
 
 
 # ---------------------------------------------------------------------- members and voters
-
-
-def test_valkey_leader_can_forget_a_voter_without_removing_its_vote_first() -> None:
-    """The version of mid-2026 does that."""
-    world = Mixed("VWa")
-    world.form("VWa")
-    world.done(valkey(world, "V").wish(f"NODE_FORGET {world['W'].id} 0"))
-    assert world["W"].id not in world.agree("Va")
-    assert world["a"].member.raft.voters == {world["V"].id, world["a"].id}
-
-
-def test_newest_valkey_member_can_ask_a_raftfast_leader_to_forget_a_voter() -> None:
-    world = Mixed("abVW", newest=True)
-    world.form("abVW")
-    gone = world["b"].id
-    world.done(valkey(world, "V").wish(f"NODE_FORGET {gone} 0"))
-    assert f"FORGET_VOTER {gone} 0" not in valkey(world, "W").heard
-    assert gone not in world.agree("aVW")
-
-
-def test_newest_valkey_leader_is_asked_with_forget_voter() -> None:
-    world = Mixed("VWXa", newest=True)
-    for name in "WXa":
-        world.done(valkey(world, "V").meet(world[name]))
-        world.until(lambda name=name: world[name].id in valkey(world, "V").state.nodes)
-    world.until(lambda: len(valkey(world, "V").state.voters()) == 4)
-    world.agree()
-    gone = world["W"].id
-    world.done(world["a"].entry(NodeForget(gone, 0)))
-    assert f"FORGET_VOTER {gone} 0" in valkey(world, "V").heard
-    assert gone not in world.agree("VXa")
 
 
 def test_request_to_forget_a_valkey_leader_succeeds_under_the_next_leader() -> None:
@@ -181,7 +136,7 @@ def test_request_to_forget_a_valkey_leader_succeeds_under_the_next_leader() -> N
     gone = world["V"].id
     world.done(world["a"].entry(NodeForget(gone, 0)))
     assert not world.leads("V")
-    assert gone not in world.agree("Wa")
+    assert gone not in world.agree("Wa").nodes
 
 
 def test_proposal_that_the_leader_already_has_succeeds_once_it_is_applied() -> None:
@@ -200,42 +155,69 @@ def test_proposal_that_the_leader_already_has_succeeds_once_it_is_applied() -> N
     world.done(token)
 
 
-def test_voter_change_is_pending_until_each_valkey_member_has_applied_it() -> None:
-    world = Mixed("abcVW")
-    world.form("abcVW")
-    world.run(1.0)
-    raft = world["a"].member.raft
-    world.held = lambda sender, to, message: to.name == "V"
-    world.done(world["a"].entry(NodeForget(world["c"].id, 0)))
-    assert raft.voter_change_pending
-    world.release()
-    world.until(lambda: not raft.voter_change_pending)
-
-
-def test_new_leader_changes_no_voter_before_it_has_heard_the_valkey_members() -> None:
-    """They may not have applied the last change, and count votes by what they have applied."""
-    world = Mixed("abcVW")
-    world.form("abcVW")
-    world.run(1.0)
-    a, b = world["a"], world["b"]
-    world.held = lambda sender, to, message: to.name == "V" and isinstance(message, AppendEntries)
-    world.done(a.entry(DelVoter(world["c"].id)))
-    a.member.transfer(b.id, world.now)
-    world.until(lambda: world.leads("b"))
-    voters = b.member.raft.voters
-    token = b.entry(DelVoter(a.id))
-    world.run(0.4)
-    assert b.member.raft.voters == voters
+@pytest.mark.parametrize(("names", "commits"), [("abcd", True), ("abcV", False)])
+def test_beside_servers_a_change_needs_a_majority_of_the_former_voters_too(names: str, commits: bool) -> None:
+    world = Mixed(names)
+    world.form(names)
+    a, last = world["a"], world[names[3]]
+    world.held = lambda sender, to, message: to.name in names[2:] and last.id not in a.member.raft.voters
+    token = a.entry(DelVoter(last.id))
+    world.until(lambda: last.id not in a.member.raft.voters)
+    read = a.barrier()
+    world.run(0.3)
+    assert (token.answered, read.answered) == (commits, commits)
     world.release()
     world.done(token)
 
 
-def test_node_learns_that_a_valkey_leader_has_forgotten_it() -> None:
-    """The version of mid-2026 sends it no further messages."""
-    world = Mixed("VWa")
-    world.form("VWa")
-    world.done(valkey(world, "V").wish(f"NODE_FORGET {world['a'].id} 0"))
-    world.until(lambda: world["a"].member.raft.standing is Standing.REMOVED)
+@pytest.mark.parametrize(("names", "is_elected"), [("abcd", True), ("abcV", False)])
+def test_beside_servers_an_election_needs_a_majority_of_the_former_voters_too(names: str, is_elected: bool) -> None:
+    world = Mixed(names)
+    world.form(names)
+    a, last = world["a"], world[names[3]]
+    a.entry(DelVoter(last.id))
+    world.held = lambda sender, to, message: to is a and last.id not in a.member.raft.voters
+    world.until(lambda: last.id not in world["b"].member.raft.voters)
+    for name in names:
+        world[name].crash()
+    world.release()
+    world.start("bc")  # they know of the servers only from their files
+    world.run(6.0)
+    assert (world.leads("b") or world.leads("c")) is is_elected
+    last.start()
+    world.until(lambda: any(map(world.leads, names)))
+
+
+def test_node_that_has_no_link_with_a_server_is_told_of_it() -> None:
+    world = Mixed("abV")
+    world.part("b", "V")
+    world.form("abV")
+    assert world["b"].member.raft.has_servers
+
+
+def test_new_leader_tells_a_server_that_each_voter_change_but_the_last_is_committed() -> None:
+    """Otherwise the server would store two changes that it has not applied."""
+    world = Mixed("abV")
+    world.form("abV")
+    raft = world["a"].member.raft
+    first = raft.log.last_index + 1
+    for number, entry in enumerate((DelVoter(world["b"].id), DelVoter(world["V"].id)), first):
+        raft.log.append(raft.current_term, b"%d %b" % (raft.current_term, entry.encode()))
+        raft._read_voter_changes(number)
+    raft._become_leader()
+    assert raft.commit_index == first
+
+
+@pytest.mark.medium
+def test_server_that_declines_its_vote_loses_it_and_is_not_promoted() -> None:
+    world = Mixed("abV")
+    world.form("abV")
+    server = world["V"]
+    server.member.set_address(replace(server.address, aux={**server.address.aux, "voter": "no"}), world.now)
+    world.until(lambda: not world["a"].member.is_voter(server.id))
+    last = world["a"].member.raft.log.last_index
+    world.run(2.0)
+    assert world["a"].member.raft.log.last_index == last
 
 
 @pytest.mark.medium
@@ -244,11 +226,11 @@ def test_returning_node_follows_a_valkey_leader_that_joined_in_the_meantime(is_f
     world = Mixed("VWXa")
     world.form("VWa")
     world["a"].crash()
-    world.done(valkey(world, "V").meet(world["X"]))
-    world.until(lambda: world["X"].id in valkey(world, "W").state.voters())
+    world.done(world["V"].meet(world["X"]))
+    world.until(lambda: world["W"].member.is_voter(world["X"].id))
     if is_far_behind:
         take_many_slots(world, "V")
-    valkey(world, "X").elect()
+    world["V"].member.transfer(world["X"].id, world.now)
     world.until(lambda: world.leads("X"))
     world["a"].start()
     world.agree()
@@ -268,9 +250,8 @@ def test_valkey_members_confirm_reads_of_a_raftfast_leader() -> None:
     assert isinstance(token.error, NotLinearizable)
 
 
-@pytest.mark.parametrize("newest", [False, True])
-def test_read_under_a_valkey_leader_sees_what_was_committed_and_changes_nothing(newest: bool) -> None:
-    world = Mixed("Vab", newest=newest)
+def test_read_under_a_valkey_leader_sees_what_was_committed_and_changes_nothing() -> None:
+    world = Mixed("Vab")
     world.form("Vab")
     a, b = world["a"], world["b"]
     world.done(a.entry(NodeInfo(a.id, a.member.identity.info_text, True)))
@@ -309,12 +290,11 @@ def test_valkey_leader_gets_no_second_copy_on_a_new_link() -> None:
     world.release()
     world.done(late)
     world.run(0.5)
-    assert world.agree()[b.id][-1] == [1]
+    assert world.agree().owner_of(1) == b.id
 
 
-@pytest.mark.parametrize("newest", [False, True])
-def test_valkey_voter_takes_over_without_waiting_for_leases(newest: bool) -> None:
-    world = Mixed("abV", newest=newest)
+def test_valkey_voter_takes_over_without_waiting_for_leases() -> None:
+    world = Mixed("abV")
     world.form("abV")
     world.run(1.0)
     world["a"].member.transfer(world["V"].id, world.now)
@@ -325,13 +305,14 @@ def test_valkey_voter_takes_over_without_waiting_for_leases(newest: bool) -> Non
 
 
 def test_node_with_a_state_machine_cannot_meet_a_valkey_member() -> None:
-    world = Mixed("aVW", machine=Commands)
+    machines = [Commands()]
+    world = Mixed("aVW", machine=lambda: machines.pop() if machines else None)
     world.done(world["a"].propose(b"x"))
     token = world["a"].meet(world["V"])
     world.until(lambda: token.answered)
     assert isinstance(token.error, MeetError)
     assert "is a Valkey server" in str(token.error)
-    token = valkey(world, "W").meet(world["a"])
+    token = world["W"].meet(world["a"])
     world.until(lambda: token.answered)
     assert token.error is not None
     world.done(world["a"].propose(b"y"))
@@ -340,9 +321,11 @@ def test_node_with_a_state_machine_cannot_meet_a_valkey_member() -> None:
 def test_valkey_can_read_the_greeting_of_a_node_that_may_found_a_cluster() -> None:
     world = Mixed("abV", peers="ab")
     world.start("a")
-    valkey(world, "V").meet(world["a"])
+    world["V"].start()
+    world["V"].meet(world["a"])
     world.run(1.0)
-    assert any(line.startswith("HI ") for line in valkey(world, "V").heard)
+    (greeting,) = {payload for to, payload in world.frames if payload.startswith(b"HI ")}
+    assert b"founders" not in greeting
 
 
 def test_single_control_plane_node_has_no_log() -> None:
@@ -357,7 +340,7 @@ def test_single_control_plane_node_has_no_log() -> None:
         world.run(1.0)
         assert a.member.phase is Phase.ALONE, "only such a node may join another cluster"
     world.done(a.meet(world["V"]))
-    assert world.agree()[a.id][4] == [1, 2]
+    assert world.agree().slots_of(a.id) == ((1, 2),)
 
 
 # ---------------------------------------------------------------------- equal states after each entry
@@ -368,8 +351,8 @@ def test_a_primary_that_becomes_a_replica_takes_its_replicas_along() -> None:
     world.form("abVW")
     world.done(world["a"].entry(replica_of(world, "b", "V")))
     world.done(world["a"].entry(replica_of(world, "V", "W")))
-    views = world.agree()
-    assert {views[world[name].id][1] for name in "bV"} == {world["W"].id}
+    state = world.agree()
+    assert {state.primary_of(world[name].id) for name in "bV"} == {world["W"].id}
 
 
 def test_replica_of_a_node_that_failed_over_follows_the_new_primary() -> None:
@@ -380,7 +363,7 @@ def test_replica_of_a_node_that_failed_over_follows_the_new_primary() -> None:
     assert isinstance(wish, SetReplicaOf)
     world.done(world["a"].entry(Failover(world["V"].id, world["W"].id, wish.target_shard, wish.target_epoch)))
     world.done(world["a"].entry(replica_of(world, "b", "W")))
-    assert world.agree()[world["b"].id][1] == world["V"].id
+    assert world.agree().primary_of(world["b"].id) == world["V"].id
 
 
 def test_primary_that_loses_its_last_slot_follows_the_new_owner() -> None:
@@ -388,31 +371,39 @@ def test_primary_that_loses_its_last_slot_follows_the_new_owner() -> None:
     world.form("abVW")
     world.done(world["b"].entry(slots(world, "b", 1)))
     world.done(world["a"].entry(SlotChange(world["b"].id, 0, world["V"].id, 0, ((1, 1),))))
-    world.until(lambda: world.agree()[world["b"].id][1] == world["V"].id)
+    world.until(lambda: world.agree().primary_of(world["b"].id) == world["V"].id)
 
 
-def test_entry_that_a_raftfast_leader_would_refuse_is_applied_from_a_valkey_leader() -> None:
-    world = Mixed("VWa")
-    world.form("VWa")
-    for name, numbers in (("V", "1-3"), ("W", "2-5")):
-        world.done(valkey(world, "V").wish(f"SLOT_CHANGE - 0 {world[name].id} 0 {numbers}"))
-    assert world.agree()[world["W"].id][4] == [2, 3, 4, 5]
+# ---------------------------------------------------------------------- failover
 
 
-# ---------------------------------------------------------------------- failover by command
-
-
-def test_raftfast_and_valkey_primaries_report_the_offset_at_which_they_paused() -> None:
+def test_valkey_primary_reports_the_offset_at_which_it_paused() -> None:
     world = Mixed("aVW")
     world.form("aVW")
     world.done(world["a"].entry(replica_of(world, "a", "V")))
     roles = world["a"].member.roles
     assert roles.ask_for_pause(world.now)
     world.until(lambda: roles.paused_at == 0)
-    valkey(world, "V").heard.clear()
-    world.done(world["a"].entry(Failover(world["a"].id, world["V"].id, world["V"].shard, 1)))
-    valkey(world, "V").say(valkey(world, "V").outs[world["a"].id], "FAILOVER_PREPARE")
-    world.until(lambda: "FAILOVER_PAUSED 0" in valkey(world, "V").heard)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("priority", "heir"), [("0", "b"), ("5", "c")])
+def test_under_a_server_the_best_replica_proposes_its_own_failover(
+    priority: str, heir: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftfast.core.membership.leader.failovers", lambda *_: ())  # as a server leads
+    world = Mixed("VabcW")
+    world.form("VabcW")
+    b = world["b"]
+    b.member.set_address(replace(b.address, aux={**b.address.aux, "replica-priority": priority}), world.now)
+    world.done(world["a"].entry(slots(world, "a", 1)))
+    for name in "bc":
+        world[name].member.roles.data_plane.offset = lambda: 7  # type: ignore[method-assign]
+        world.done(world["a"].entry(replica_of(world, name, "a")))
+    world.run(1.0)
+    world["a"].crash()
+    world.until(lambda: world.agree().owner_of(1) != world["a"].id)
+    assert world.agree().owner_of(1) == world[heir].id
 
 
 # ---------------------------------------------------------------------- all together
@@ -422,37 +413,30 @@ def test_raftfast_and_valkey_primaries_report_the_offset_at_which_they_paused() 
 @pytest.mark.parametrize("seed", range(4))
 def test_five_members_survive_kills_restarts_and_moving_replicas(seed: int) -> None:
     names = "abcVW"
-    world = Mixed(names, newest=seed % 2 == 1, early=seed % 4 > 1)
+    world = Mixed(names)
     world.form(names)
     source = random.Random(seed)
     for slot in range(60):
         name = source.choice(names)
         host = world[name]
+        other = source.choice(names.replace(name, ""))
         if not host.up:
             host.start()
         elif source.random() < 0.4 and all(each.up for each in world.hosts.values()):
             host.crash()
-        elif name.islower():
-            wish = slots(world, name, slot)
-            if source.random() < 0.5:
-                target = source.choice(names.replace(name, ""))
-                wish = replica_of(world, name, target, seen_by=name)
-            host.entry(wish)
         else:
-            valkey(world, name).wish(f"SLOT_CHANGE - 0 {host.id} {valkey(world, name).state.epoch(host.id)} {slot}")
+            wishes = slots(world, name, slot), replica_of(world, name, other, seen_by=name), AddVoter(world[other].id)
+            host.entry(source.choice([*wishes, DelVoter(host.id)]))
         world.run(source.choice((0.1, 0.5, 3.0)))
     for host in world.hosts.values():
         if not host.up:
             host.start()
-    assert len(world.agree(seconds=60.0)) == 5
-    world.run(5.0)
-    world.agree()
+    assert len(world.agree(seconds=60.0).nodes) == 5
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("newest", [False, True])
-def test_leader_appends_no_entry_after_which_valkey_would_have_other_epochs(newest: bool) -> None:
-    world = Mixed("abcV", newest=newest)
+def test_leader_appends_no_entry_after_which_valkey_would_have_other_epochs() -> None:
+    world = Mixed("abcV")
     world.form("abcV")
     a, b = world["a"], world["b"]
     moved = replica_of(world, "b", "a")

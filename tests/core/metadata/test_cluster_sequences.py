@@ -102,6 +102,9 @@ class Members:
         state, before, voters = self.first, self.first.copy(), self.first.voters()
         verdict = state.check(entry)
         assert state == before, "a check changes nothing"
+        if "last voter" in verdict.reason and isinstance(entry, NodeForget):  # no leader of either make appends it
+            self.index -= 1
+            return verdict
         advice, verdict = verdict, state.apply(self.index, entry)
         assert verdict == advice or (verdict.kind, advice.kind) == (VerdictKind.VALID, VerdictKind.REJECTED), (
             "or more than that"

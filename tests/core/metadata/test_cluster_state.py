@@ -45,7 +45,7 @@ RULES: list[tuple[str, Entry, VerdictKind, str]] = [
     ("join: known, same address", join(D), VerdictKind.HOLDS, ""),
     ("join: known, other address", join(D, host="h"), VerdictKind.VALID, ""),
     ("join: known, other shard", join(D, shard=SE), VerdictKind.HOLDS, ""),
-    ("join: as a second voter", join(E, voter=True), VerdictKind.VALID, ""),
+    ("join: as a second voter", join(E, voter=True), VerdictKind.REJECTED, "only founders"),
     ("join: a learner as voter", join(D, voter=True), VerdictKind.HOLDS, ""),
     ("join: a voter as voter", join(B, voter=True), VerdictKind.HOLDS, ""),
     ("join: a voter as learner", join(B), VerdictKind.HOLDS, ""),
@@ -102,6 +102,7 @@ RULES: list[tuple[str, Entry, VerdictKind, str]] = [
     ("replica: of an unknown", SetReplicaOf(D, SD, 0, E, SE, 0), VerdictKind.REJECTED, "not known"),
     ("replica: unknown", SetReplicaOf(E, SE, 0, A, SA, 1), VerdictKind.REJECTED, "not known"),
     ("replica: wrong source", SetReplicaOf(D, SC, 0, A, SA, 1), VerdictKind.REJECTED, "not in the shard"),
+    ("replica: source of another", SetReplicaOf(D, SB, 0, A, SA, 1), VerdictKind.REJECTED, "not in the shard"),
     ("replica: wrong target", SetReplicaOf(D, SD, 0, A, SB, 0), VerdictKind.REJECTED, "not in the shard"),
     ("promote", SetReplicaOf(C, SA, 1, None, FREE, 0), VerdictKind.VALID, ""),
     ("promote: already", SetReplicaOf(D, SD, 0, None, SD, 0), VerdictKind.HOLDS, ""),
@@ -130,11 +131,14 @@ RULES: list[tuple[str, Entry, VerdictKind, str]] = [
 
 
 ONLY_AS_ADVICE = {
+    "join: as a second voter",
+    "slots: source unknown",
+    "promote: taken shard",
+    "promote: own shard",
+    "replica: source of another",
     "slots: some there already",
     "slots: not the source's",
     "slots: to itself, not its own",
-    "slots: to a replica",
-    "replica: with slots",
 }
 """Leaders refuse these, and all members apply them, because Valkey's leaders append them."""
 
@@ -199,6 +203,16 @@ def test_forgotten_node_is_no_longer_a_voter() -> None:
     """Leaders of Valkey may append this without a DEL_VOTER before."""
     state = applied(AddVoter(D), NodeForget(D, 0), state=three())
     assert D not in state.voters()
+
+
+def test_epoch_that_was_unset_becomes_that_of_the_entry_plus_one() -> None:
+    assert applied(SetReplicaOf(D, SD, 0, B, SB, 6), state=three()).shard_epoch(SB) == 7
+
+
+def test_last_voter_is_forgotten_if_a_log_says_so() -> None:
+    state = applied(join(A, voter=True))
+    assert "last voter" in state.check(NodeForget(A, 0)).reason
+    assert state.apply(2, NodeForget(A, 0)) == VALID
 
 
 def test_primary_with_slots_or_replicas_cannot_be_forgotten() -> None:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import pytest
-
+from mixed import Mixed
 from raftfast.core.metadata.entries import (
     AddVoter,
     DelVoter,
@@ -14,16 +13,14 @@ from raftfast.core.metadata.entries import (
     SlotChange,
 )
 from raftfast.messages import AppendEntries, Unchanged
-from valkey_member import Mixed
 
 
-@pytest.mark.parametrize("newest", [False, True])
-def test_entry_that_holds_is_appended_and_changes_no_member(newest: bool) -> None:
-    world = Mixed("abV", newest=newest)
+def test_entry_that_holds_is_appended_and_changes_no_member() -> None:
+    world = Mixed("abV")
     world.form("abV")
     a, b = world["a"], world["b"]
     world.done(a.entry(SlotChange(None, 0, a.id, 0, ((1, 1),))))
-    before = world.agree()
+    before = world.agree().copy()
     gone = "f" * 40
     for entry in (
         AddVoter(b.id),

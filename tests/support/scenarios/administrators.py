@@ -84,14 +84,14 @@ class _SimulatedServer(MembershipCalls, DataPlane):
         self._stream_number = 0
         """Grows with each change of role, which ends the copies that are on their way."""
         self.member.roles.start(self, self.loop.time())
-        self._add_as_leader = self.member.changes.add_as_leader
-        self.member.changes.add_as_leader = self._note_leaders_entry  # type: ignore[method-assign]
+        self._add_for_term = self.member.changes.add_for_term
+        self.member.changes.add_for_term = self._note_leaders_entry  # type: ignore[method-assign]
         self._propose = self.member.raft.propose
         self.member.raft.propose = self._note_replacements  # type: ignore[method-assign]
 
     def _note_leaders_entry(self, entry: bytes, now: float) -> None:
         self._run.wanted_by_leaders.add(entry)
-        self._add_as_leader(entry, now)
+        self._add_for_term(entry, now)
 
     def _note_replacements(self, entries: Sequence[bytes], now: float) -> int:
         """Notes the removal of a voter that was silent for `replace_after`, which may be shorter than this T."""

@@ -4,6 +4,7 @@ This is the only place where the core reads an entry's data, to learn which line
 """
 
 from collections.abc import Iterable, Set
+from itertools import pairwise
 
 VOTER_CHANGES = (b"ADD_VOTER ", b"DEL_VOTER ", b"NODE_JOIN ")
 """The prefixes of entries that may change the voters."""
@@ -81,6 +82,23 @@ class VoterHistory:
     def newest_change(self) -> int:
         return self._changes[-1][0] if self._changes else 0
 
+    def sets_after(self, index: int) -> list[frozenset[str]]:
+        """Returns the voters at `index`, and those after each later change."""
+        return [*(before for at, before in self._changes if at > index and before), self.current]
+
+    def proven_index(self) -> int:
+        """Returns an index that the changes prove to be committed, or 0.
+
+        A leader appends a change only when the one before is committed. The exceptions are the founders' joins, and a
+        Valkey server that forgets a learner while it promotes it.
+        """
+        after = self.current
+        for (index, before), (_, between) in reversed(list(pairwise(self._changes))):
+            if index > self.last_founding_index and after != before:
+                return index
+            after = between
+        return 0
+
     def removed_since(self, commit_index: int, node_id: str) -> bool:
         """Returns whether an uncommitted entry has removed `node_id` from the current voters (dissertation 4.2.2)."""
         if node_id in self.current:
@@ -89,6 +107,3 @@ class VoterHistory:
 
     def __contains__(self, node_id: object) -> bool:
         return node_id in self.current
-
-    def others(self, node_id: str) -> Set[str]:
-        return self.current - {node_id}

@@ -14,7 +14,7 @@ from raftfast.core.replication.cluster_changes import PendingChanges
 from raftfast.core.replication.links import NO_CLUSTER, LinkInfo, Links
 from raftfast.errors import EntryError, ParseError
 from raftfast.hot import nodesconf
-from raftfast.messages import ADDRESS_TAKEN_OVER, AppendEntries, AppendEntriesAck, InstallSnapshot, Message, Removed
+from raftfast.messages import ADDRESS_TAKEN_OVER, Removed
 from raftfast.records import Address
 
 _TRIES = 4
@@ -68,28 +68,9 @@ class Peers:
             return True
         if context.phase.is_outside:
             return info.cluster not in NO_CLUSTER and not (context.knows_cluster and info.founders)
-        # Without a cluster id, the file came from a server of another make. Only known nodes are served then.
-        if context.cluster_id is None or not (info.cluster == context.cluster_id or info.is_proven):
+        if context.cluster_id is None or info.cluster != context.cluster_id:
             return False
         return info.node_id == context.raft.leader_id or not context.raft.lease_is_live(context.now)
-
-    def check_proof(self, info: LinkInfo, message: Message, now: float) -> None:
-        """Lets a leader of another make prove that this node is a member of its cluster (PROTOCOL 9).
-
-        The leader may have joined after the end of our log, and names no cluster. A snapshot proves it if it names this
-        node. Entries prove it if the leader goes back after our refusal, because it knows by then whom it has reached.
-        """
-        context = self._context
-        if info.node_id in self or info.is_proven or not context.phase.is_inside:
-            return
-        if isinstance(message, InstallSnapshot):
-            info.is_proven = context.node_id.encode() in message.data
-        elif isinstance(message, AppendEntries):
-            info.is_proven = message.prev_log_index < info.refused_index
-            if not (info.is_proven or context.raft.lease_is_live(now)):
-                info.refused_index = message.prev_log_index
-                term = min(message.term, context.raft.current_term)  # so that the answer deposes no leader
-                self._links.send(info, AppendEntriesAck(term, False, context.raft.log.last_index), now)
 
     # ------------------------------------------------------------------ invitations
 

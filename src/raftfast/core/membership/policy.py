@@ -83,9 +83,20 @@ def failovers(
             able[node.primary_id].append(node)
     for primary_id, replicas in able.items():
         if all(node.id in heard for node in replicas):
-            best = max(replicas, key=lambda node: heard[node.id], default=None)
+            best = max(replicas, key=lambda node: (heard[node.id], -_priority(node)), default=None)
             if best is not None and (heard[best.id] or known.get(primary_id) == 0):
                 yield best, view.nodes[primary_id]
+
+
+def _priority(node: ClusterMember) -> int:
+    """Returns a Valkey server's `cluster-replica-priority`. Of replicas with equal offsets, the lowest takes over."""
+    text = node.address.aux.get("replica-priority", "")
+    return int(text) if text.isascii() and text.isdigit() and len(text) <= 10 else 0
+
+
+def _declines_vote(node: ClusterMember) -> bool:
+    """Returns whether a Valkey server has `cluster-voter no`."""
+    return node.address.aux.get("voter") == "no"
 
 
 def voter_entry(view: LeaderView, max_voters: int, replace_after: float) -> AddVoter | DelVoter | None:
@@ -97,9 +108,19 @@ def voter_entry(view: LeaderView, max_voters: int, replace_after: float) -> AddV
     A voter that was silent for `replace_after` is removed once a caught-up learner has the same place. If neither node
     has a name, the learner may have any place. PROTOCOL 8 and 8.2 have the order of the steps, and why the removal
     comes first. If an operator has added the new voter first, the silent one is removed.
+
+    A server with `cluster-voter no` is not promoted, and loses its vote once no other change is wanted.
     """
     if not view.voters:
         return None
+    unwilling = {node_id for node_id, node in view.nodes.items() if _declines_vote(node)}
+    change = _promotion_or_replacement(view._replace(caught_up=view.caught_up - unwilling), max_voters, replace_after)
+    if change is None and (leaving := (unwilling & view.voters) - {view.node_id}):
+        return DelVoter(min(leaving))
+    return change
+
+
+def _promotion_or_replacement(view: LeaderView, max_voters: int, replace_after: float) -> AddVoter | DelVoter | None:
     nodes = view.nodes
     silent = {voter for voter in view.voters - view.kept if view.silent_for.get(voter, 0.0) > replace_after}
     if not silent and len(view.voters) >= max_voters:

@@ -6,8 +6,8 @@ the state machine and `sessions`. The state is empty at index 0. The founder bec
 """
 
 import enum
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Final
 
@@ -77,11 +77,11 @@ HOLDS: Final = Verdict(VerdictKind.HOLDS)
 
 @dataclass(frozen=True, slots=True)
 class _Effect:
-    """The effect of a valid entry. `members` are new or replaced, and the epochs of the `bumped` shards grow."""
+    """The effect of a valid entry. `members` are new or replaced. Each `bumped` shard gets its epoch plus one."""
 
     members: tuple[ClusterMember, ...] = ()
     forgotten: str | None = None
-    bumped: tuple[str, ...] = ()
+    bumped: Mapping[str, int] = field(default_factory=dict)
     level: int | None = None
     stamp: str | None = None
 
@@ -125,7 +125,7 @@ class ClusterState(Metadata):
     def check(self, entry: Entry) -> Verdict:
         """Returns whether a leader may append the entry after the founders' joins, and the reason if not.
 
-        `apply` accepts these entries, and some others that leaders of other makes append.
+        `apply` accepts these entries, and some others that Valkey's leaders append.
         """
         outcome = self._rule(0, entry)
         if isinstance(outcome, Verdict):
@@ -136,8 +136,7 @@ class ClusterState(Metadata):
     def check_epochs(self, entry: Entry) -> Verdict:
         """Returns whether all members would have the same epochs after the entry. A leader asks this before `check`.
 
-        Valkey obeys each FAILOVER and SET_REPLICA_OF in the log, and sets the epochs to those of the entry plus one.
-        `apply` skips such an entry if it holds already, and counts from its own epochs.
+        A FAILOVER or SET_REPLICA_OF sets the epochs to those of the entry plus one. raftfast 0.19 counts from its own.
         """
         if isinstance(entry, Failover):
             named = [(entry.shard_id, entry.shard_epoch)]
@@ -191,9 +190,11 @@ class ClusterState(Metadata):
                 self._voters -= {change.forgotten}
         if change.bumped or None in before:
             epochs = self._epochs = self._epochs.copy()
-            for shard in {*change.bumped, *(member.shard_id for member in change.members)}:
-                epochs[shard] = min(epochs.get(shard, 0) + (shard in change.bumped), _MAX_U64)
-            for shard in set(change.bumped):  # no other shard can have lost its last member
+            for member in change.members:
+                epochs.setdefault(member.shard_id, 0)
+            for shard, epoch in change.bumped.items():
+                epochs[shard] = min(epoch + 1, _MAX_U64)
+            for shard in {*change.bumped, *(member.shard_id for member in before if member is not None)}:
                 if all(member.shard_id != shard for member in self._nodes.values()):
                     del epochs[shard]
         # Keep the same set unless a vote changes: slots and flags change often, votes rarely.
@@ -269,9 +270,7 @@ def _node_forget(state: ClusterState, entry: NodeForget) -> _Effect | Verdict:
         return _rejected(f"node {member.id} has slots")
     if state.replicas_of(member.id):
         return _rejected(f"node {member.id} has replicas")
-    if state._voters == {member.id}:
-        return _rejected(f"node {member.id} is the last voter")
-    return _Effect(forgotten=member.id, bumped=(member.shard_id,))
+    return _Effect(forgotten=member.id, bumped={member.shard_id: state.shard_epoch(member.shard_id)})
 
 
 def _add_voter(state: ClusterState, entry: AddVoter) -> _Effect | Verdict:
@@ -294,10 +293,12 @@ def _slot_change(state: ClusterState, entry: SlotChange) -> _Effect | Verdict:
     owned_by_target = state.assigned_bits() ^ ALL_SLOTS if target is None else target.slot_bits
     if wanted & ~owned_by_target == 0:
         return HOLDS
-    source = None if entry.source_id is None else _known(state, entry.source_id)
+    source = state._nodes.get(entry.source_id or "")
     for side, epoch in ((source, entry.source_epoch), (target, entry.target_epoch)):
         if side is not None and state.is_stale_epoch(side.shard_id, epoch):
             return _conflict(state, side.shard_id, epoch)
+    if target is not None and not target.is_primary:
+        return _rejected(f"node {target.id} is a replica")
     # Like Valkey, take each slot from its owner, whoever that is.
     changed = [
         replace(member, slot_bits=member.slot_bits & ~wanted)
@@ -323,23 +324,23 @@ def _set_replica_of(state: ClusterState, entry: SetReplicaOf) -> _Effect | Verdi
     if holds and primary is None:
         return HOLDS
     # As in Valkey, an entry that names a primary raises the epochs even if it changes nothing else.
-    if replica.shard_id != entry.source_shard:
+    if entry.source_shard not in state._epochs:
+        # The entry that took its last member has raised its epoch. A server remembers that, and finds this one late.
         return _rejected(f"node {replica.id} is not in the shard {entry.source_shard}")
     moved = [replica]
     if primary is None:
-        # NODESCONF 3.3: a promotion creates a new shard. A shard that has members already has a primary.
         if replica.is_primary:
             return _rejected(f"node {replica.id} is a primary already")
-        if entry.target_shard in state._epochs:
-            return _rejected(f"the shard {entry.target_shard} has members")
     else:
         if primary.shard_id != entry.target_shard:
             return _rejected(f"node {primary.id} is not in the shard {entry.target_shard}")
         if primary.id == replica.id:
             return _rejected(f"node {replica.id} cannot replicate itself")
+        if replica.slot_bits:
+            return _rejected(f"node {replica.id} has slots")
         moved += [member for member in state._nodes.values() if member.primary_id == replica.id]
     changed = tuple(replace(member, primary_id=primary_id, shard_id=entry.target_shard) for member in moved)
-    return _Effect(changed, bumped=(entry.source_shard, entry.target_shard))
+    return _Effect(changed, bumped={entry.source_shard: entry.source_epoch, entry.target_shard: entry.target_epoch})
 
 
 def _failover(state: ClusterState, entry: Failover) -> _Effect | Verdict:
@@ -359,7 +360,7 @@ def _failover(state: ClusterState, entry: Failover) -> _Effect | Verdict:
         replace(old, primary_id=replica.id, slot_bits=0),
         *(replace(sibling, primary_id=replica.id) for sibling in siblings),
     )
-    return _Effect(changed, bumped=(entry.shard_id,))
+    return _Effect(changed, bumped={entry.shard_id: entry.shard_epoch})
 
 
 def _node_info(state: ClusterState, entry: NodeInfo) -> _Effect | Verdict:
@@ -401,10 +402,16 @@ def _objection(state: ClusterState, entry: Entry) -> str:
 
     Leaders of Valkey append such entries, so all members apply them.
     """
-    if isinstance(entry, SetReplicaOf) and state.bits_of(entry.replica_id):
-        return f"node {entry.replica_id} has slots"
-    if isinstance(entry, SlotChange) and state.primary_of(entry.target_id or ""):
-        return f"node {entry.target_id} is a replica"
+    if isinstance(entry, NodeForget) and state._voters == {entry.node_id}:
+        return f"node {entry.node_id} is the last voter"
+    if isinstance(entry, NodeJoin) and entry.voter and entry.node_id not in state._nodes:
+        return "only founders join as voters"  # a server would make it a voter, and we a learner
+    if isinstance(entry, SetReplicaOf) and state.shard_of(entry.replica_id) != entry.source_shard:
+        return f"node {entry.replica_id} is not in the shard {entry.source_shard}"
+    if isinstance(entry, SetReplicaOf) and entry.primary_id is None and entry.target_shard in state._epochs:
+        return f"the shard {entry.target_shard} has members"  # so it has a primary already (NODESCONF 3.3)
+    if isinstance(entry, SlotChange) and entry.source_id is not None and entry.source_id not in state._nodes:
+        return f"node {entry.source_id} is not known"
     if isinstance(entry, SlotChange):  # a claim that is out of date could take another node's slots
         owned = state.assigned_bits() ^ ALL_SLOTS if entry.source_id is None else state.bits_of(entry.source_id)
         if missing := bits_of(entry.ranges) & ~owned:

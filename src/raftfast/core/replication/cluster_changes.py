@@ -14,10 +14,10 @@ from typing import NamedTuple
 from raftfast.core.calls.capacity import free_capacity, take_capacity
 from raftfast.core.calls.proposals import Proposals
 from raftfast.core.context import Context
-from raftfast.core.metadata.entries import NodeForget, NodeInfo, parse_entry
+from raftfast.core.metadata.entries import NodeInfo, parse_entry
 from raftfast.core.metadata.state import VerdictKind
 from raftfast.errors import Conflict, Dropped, EntryError, Expired, Rejected, UnknownOutcome
-from raftfast.messages import ForgetVoter, Module, Propose, Reject
+from raftfast.messages import Module, Propose, Reject
 
 from .links import LinkInfo, Links
 
@@ -68,7 +68,7 @@ class _PendingChange:
     - `send_by` is the time after which no copy may leave.
     - `basis` is set if what happens in the log after it may make the entry wrong.
     - `copies_flag` marks a NODE_INFO that must not change the flag of its node.
-    - `leader_term` is the term in which this node made it as the leader, or None.
+    - `leader_term` is the term to which it is limited, or None.
     - `term` and `link` say where the last copy went. `link` is None for this node's own log.
     - `copies` counts the copies that a leader may have appended.
     """
@@ -83,7 +83,6 @@ class _PendingChange:
     term: int = 0
     link: int | None = None
     copies: int = 0
-    asked_to_forget: bool = False
 
 
 class PendingChanges:
@@ -136,8 +135,8 @@ class PendingChanges:
         """Adds an entry that the node itself wants. It may be appended twice."""
         self._add(entry, now)
 
-    def add_as_leader(self, entry: bytes, now: float) -> None:
-        """Adds an entry that this node wants because it leads.
+    def add_for_term(self, entry: bytes, now: float) -> None:
+        """Adds an entry that follows from the view of this term's leader.
 
         It is dropped when the next leadership begins, because the cluster may have recovered since.
         """
@@ -210,7 +209,6 @@ class PendingChanges:
         change.term = self._context.raft.current_term
         change.link = link
         change.copies += 1
-        change.asked_to_forget = False
 
     def _take_due(self, info: LinkInfo | None, now: float) -> list[_PendingChange]:
         """Returns the entries of which a copy is due, in the order in which they were added."""
@@ -219,7 +217,7 @@ class PendingChanges:
         link = None if info is None else info.link
         # An entry of an older term that is not applied by then never will be.
         has_applied_term = not raft.log.last_index or raft.log.term_at(raft.last_applied) == term
-        is_valkey = info is not None and info.is_valkey  # some versions begin a term without an entry
+        is_valkey = info is not None and info.is_valkey  # as the only voter, it begins a term without an entry
         route = (term, link, has_applied_term)
         candidates = self._unsent if route == self._route else list(self._open.values())
         self._route = route
@@ -265,7 +263,7 @@ class PendingChanges:
         for done in change.callers:
             done(error)
 
-    def on_reject(self, info: LinkInfo, message: Reject, now: float) -> None:
+    def on_reject(self, message: Reject) -> None:
         """Handles a REJECT from the leader. It has no reason, so the text is taken from our own state if possible."""
         change = self._open.get(message.entry)
         if change is None or not change.copies:
@@ -275,12 +273,6 @@ class PendingChanges:
             return
         state = self._context.state
         entry = parse_entry(message.entry)
-        may_ask = info.is_valkey and message.reason == "rejected" and not change.asked_to_forget
-        if may_ask and isinstance(entry, NodeForget) and entry.node_id in state.voters():
-            # The newest of Valkey's leaders refuse to forget a voter by an entry, and older ones lack this message.
-            change.asked_to_forget = True
-            self._links.send(info, ForgetVoter(entry.node_id, entry.shard_epoch), now)
-            return
         error = Conflict if message.reason == "conflict" else Rejected
         reason = state.check(entry).reason or message.reason
         self.on_refused(message.entry, error(f"the leader refused the proposal: {reason}"))

@@ -20,6 +20,9 @@ LOST_ENTRIES = m.Module(int.from_bytes(b"raftlost"), 0, b"")
 NO_LINK = m.Module(int.from_bytes(b"raftshut"), 0, b"")
 """Tells a leader that the sender can't connect to it, but has links to a majority (PROTOCOL 10)."""
 
+HAS_SERVERS = m.Module(int.from_bytes(b"raftmixd"), 0, b"")
+"""Tells a node that the sender's cluster has had a Valkey server as a member (PROTOCOL 19)."""
+
 
 def overdue_notice(index: int) -> m.ReadIndexOk:
     """Returns the message that tells a member that it is late: `index` was committed over T ago (PROTOCOL 5.7)."""
@@ -64,7 +67,6 @@ TRAFFIC: Mapping[type[m.Message], TrafficRule] = {
     m.SnapshotPiece: TrafficRule("in", to_follower=True, asks="snapshot"),
     m.SnapshotAck: TrafficRule("out", answers=("snapshot",)),
     m.Propose: TrafficRule("in"),
-    m.ForgetVoter: TrafficRule("in"),
     m.Reject: TrafficRule("out"),
     m.Unchanged: TrafficRule("out"),
     m.ReadIndex: TrafficRule("in", asks="read"),

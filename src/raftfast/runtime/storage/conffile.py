@@ -12,6 +12,7 @@ from raftfast.errors import InvariantViolation, ParseError
 from raftfast.hot import nodesconf
 from raftfast.hot.nodesconf_parts import FileParts
 from raftfast.records import AppFile, HardState, NodeRecord, NodesConf, StoredState
+from raftfast.valkey_dialect import long_id
 from raftfast.version import LEVELS, since
 
 from .disk import PIECE_BYTES, errors_at
@@ -22,6 +23,7 @@ _OWN_VARS = frozenset(
     {
         "currentTerm", "lastApplied", "snapshotTerm", "votedFor", "raftLeader",
         "clusterId", "joining", "level", "appSnapshot", "appLength", "appCrc", "fillSalt", "stamps",
+        "freshCluster",  # a Valkey server's; it would be wrong once this node has joined a cluster
     }
 )  # fmt: skip
 
@@ -104,7 +106,7 @@ def stored_in(conf: NodesConf) -> StoredState:
         nodes=conf.nodes,
         last_applied=int(conf.vars.get("lastApplied", 0)),
         snapshot_term=int(conf.vars.get("snapshotTerm", 0)),
-        cluster_id=None if cluster_id is None else str(cluster_id),
+        cluster_id=None if cluster_id is None else long_id(str(cluster_id)),
         joining=bool(conf.vars.get("joining", 0)),
         raft_leader=None if raft_leader is None else str(raft_leader),
         app=app_of(conf),
