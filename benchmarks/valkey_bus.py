@@ -2,7 +2,7 @@
 
     RAFT_VALKEY_SERVER=/path/to/valkey-server python benchmarks/valkey_bus.py
 
-Clients at the leader each add and delete a slot of their own. Then a fourth member of the same make joins by
+Clients at the leader each add a slot and delete it again. Then a fourth member of the same make joins by
 InstallSnapshot. The makes take turns, and each figure is the median of the rounds.
 CPU time is that of all three members.
 """
@@ -36,8 +36,9 @@ def change_slots(leader: Process, clients: int, seconds: float) -> int:
         links = [stack.enter_context(socket.create_connection((HOST, leader.port))) for _ in range(clients)]
         end = time.monotonic() + seconds
         while time.monotonic() < end:
+            first = changes // 2 % 16000  # equal entries would be parsed only once
             for verb in (b"ADDSLOTS", b"DELSLOTS"):
-                for slot, link in enumerate(links):
+                for slot, link in enumerate(links, first):
                     link.sendall(b"CLUSTER %b %d\r\n" % (verb, slot))
                 for link in links:
                     if (reply := link.recv(1024)) != b"+OK\r\n":

@@ -14,7 +14,7 @@ from real_cluster import PATIENCE, Cluster
 from raftfast.cli.node_process import HOST
 from served_node import ServedNode
 
-HELLO = b"HELLO " + b"b" * 40 + b" 127.0.0.1:1@2,"
+HELLO = b"HELLO " + b"b" * 40 + b" 127.0.0.1:1@2, - level=6"
 
 
 def frame(payload: bytes, *, magic: bytes = b"RAFT", length: int | None = None) -> bytes:

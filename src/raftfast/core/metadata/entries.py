@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, fields
+from functools import lru_cache
 from typing import Any, ClassVar, Final
 
 from raftfast.errors import EntryError, ParseError
@@ -29,6 +30,8 @@ _NUMBER = re.compile(rb"0|[1-9][0-9]{0,19}")
 _RANGE = re.compile(rb"(0|[1-9][0-9]{0,4})(?:-(0|[1-9][0-9]{0,4}))?")
 # Far above what any address needs, but short enough that a node line can still be read back (NODESCONF A).
 _MAX_ADDRESS_BYTES: Final = 1 << 16
+
+_MAX_CACHED_BYTES: Final = 512
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +207,10 @@ _CLASSES: dict[bytes, type[Entry]] = {each.TYPE: each for each in (Noop, Level, 
 
 def parse_entry(entry: bytes) -> Entry:
     """Parses `<TYPE>` or `<TYPE> <data>`. The type may be in upper or lower case. Raises EntryError with the reason."""
+    return _parse_short(entry) if len(entry) <= _MAX_CACHED_BYTES else _parse(entry)
+
+
+def _parse(entry: bytes) -> Entry:
     if len(entry) > MAX_TERMLESS_BYTES:
         raise EntryError(f"an entry of {len(entry)} bytes is longer than {MAX_TERMLESS_BYTES}")
     name, _, data = entry.partition(b" ")
@@ -227,6 +234,10 @@ def parse_entry(entry: bytes) -> Entry:
         nofailover = len(tokens) > 2 and b"nofailover" in tokens[2]
         return NodeInfo(_id(tokens[0], "node id"), _address(tokens[1], with_shard=False), nofailover)
     return kind(*_values(kind, tokens))
+
+
+_parse_short = lru_cache(maxsize=256)(_parse)
+"""A leader reads each entry four times: when it is made, checked, followed by another one, and applied."""
 
 
 def carries_commands(entry: bytes) -> bool:
