@@ -75,6 +75,7 @@ SECTIONS = {
     "a-busy-service": Section(PAGE, [f"{FIXED_RATE} busy"]),
     "load-shedding-in-a-web-service": Section(PAGE, ["python benchmarks/web_peak.py --seconds 6"]),
     "large-clusters": Section(PAGE, ["python benchmarks/members.py"]),
+    "beside-valkeys-raft-bus": Section(PAGE, ["python benchmarks/valkey_bus.py"]),
 }
 
 
