@@ -23,7 +23,11 @@ PUBLIC_TESTS = (
     "tests/testing/test_document.py tests/testing/test_plugin.py tests/testing/test_updating.py"
 )
 
-RENAMED: dict[str, str] = {}
+RENAMED = {
+    r"typed\.(router|own_state|compared|snapshot\w+|sizes|program_tables|watchdog)\b": r"typed.machine.\1",
+    r"typed\.(versions|agreement_delay|client_programs|program_names)\b": r"typed.updates.\1",
+    r"typed\.(command_code|code_in_force|spare)\b": r"typed.edits.\1",
+}
 """Patterns for internal names of the last release, and their replacements. A public name must never be listed."""
 
 FROM_THIS_CHECKOUT = ("src", "tests/support/wiring.py")

@@ -15,7 +15,7 @@ from record_level_5 import copy_as_killed
 
 import raftfast
 from raftfast.runtime.divergence.unconfirmed import Unconfirmed
-from raftfast.typed.program_tables import CODE
+from raftfast.typed.machine.program_tables import CODE
 
 
 class EarlierDepot(Depot):

@@ -7,7 +7,7 @@ from generic_shelf import DAY, Box, Order, Orders, Shelf, Stamp
 from stored_data import directory_from
 
 import raftfast
-from raftfast.typed import command_code
+from raftfast.typed.edits import command_code
 
 pytestmark = pytest.mark.medium
 

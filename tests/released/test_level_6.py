@@ -9,8 +9,8 @@ from stored_data import directory_from
 
 from client_cluster import until
 from raftfast import StorageError
-from raftfast.typed import command_code
-from raftfast.typed.program_tables import CODE
+from raftfast.typed.edits import command_code
+from raftfast.typed.machine.program_tables import CODE
 
 pytestmark = pytest.mark.medium
 

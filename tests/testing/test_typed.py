@@ -15,7 +15,7 @@ from raftfast import State
 from raftfast.testing import SimulationFailure
 from raftfast.testing.user_state.random_commands import commands_of
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.router import OWN, TABLES, Router
+from raftfast.typed.machine.router import OWN, TABLES, Router
 from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium

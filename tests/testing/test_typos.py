@@ -9,7 +9,7 @@ from user_pytest import UserPytest
 
 from raftfast import LargeDict, State, command
 from raftfast.testing.user_state.watched_machine import Watch, WatchedMachine
-from raftfast.typed.router import OWN, Router
+from raftfast.typed.machine.router import OWN, Router
 from strict import StrictSimulation
 
 ERRORS = {kind.__name__: kind for kind in (AttributeError, NameError, UnboundLocalError, TypeError, ValueError)}

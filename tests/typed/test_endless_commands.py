@@ -16,7 +16,7 @@ import pytest
 from raftfast import Node, State, command
 from raftfast.testing import CALM, SimulationFailure
 from raftfast.testing.user_state import time_limit
-from raftfast.typed import watchdog
+from raftfast.typed.machine import watchdog
 from strict import StrictSimulation
 
 pytestmark = pytest.mark.medium

@@ -15,8 +15,8 @@ from node_cluster import CONFIG
 from raftfast import Config, Dropped, Node, Rejected, State, command
 from raftfast.runtime.storage.disk import Disk
 from raftfast.testing import Cluster
-from raftfast.typed.router import OWN, Router
-from raftfast.typed.versions import Versions
+from raftfast.typed.machine.router import OWN, Router
+from raftfast.typed.updates.versions import Versions
 
 pytestmark = pytest.mark.medium
 

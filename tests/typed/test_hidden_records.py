@@ -16,7 +16,7 @@ from test_updates import agree, member
 
 import raftfast
 from raftfast.typed.large_dict.form import LargeForm
-from raftfast.typed.router import OWN, Router
+from raftfast.typed.machine.router import OWN, Router
 from raftfast.typed.values.encoding import form_of
 from raftfast.version import since
 

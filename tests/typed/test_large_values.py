@@ -18,10 +18,10 @@ from test_updates import agree
 
 import raftfast
 from allocations import blocks_at_each_line
-from raftfast.typed import sizes, snapshots
 from raftfast.typed.containers.tables.fifo import keys_now
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.router import OWN, TABLES, Router
+from raftfast.typed.machine import sizes, snapshots
+from raftfast.typed.machine.router import OWN, TABLES, Router
 from raftfast.typed.values.encoding import form_of
 from raftfast.typed.values.freeing import free
 

@@ -24,8 +24,8 @@ from node_cluster import CONFIG, error_of
 from raftfast import Rejected, State, command, store_as
 from raftfast.extensions import COMPILED
 from raftfast.testing import Cluster
-from raftfast.typed import sizes
-from raftfast.typed.router import Router
+from raftfast.typed.machine import sizes
+from raftfast.typed.machine.router import Router
 from raftfast.typed.values.counting import count_values
 from raftfast.typed.values.encoding import form_of
 from raftfast.typed.values.records import RecordShape

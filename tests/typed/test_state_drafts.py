@@ -16,7 +16,7 @@ from test_updates import agree, member
 import raftfast
 from raftfast.errors import SnapshotError
 from raftfast.machine_calls import LiveSnapshot
-from raftfast.typed.router import Router
+from raftfast.typed.machine.router import Router
 from raftfast.typed.values import codec
 from raftfast.typed.values.encoding import Form, packed
 from raftfast.typed.values.pieces import PieceWriter

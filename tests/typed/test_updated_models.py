@@ -13,7 +13,7 @@ from raftfast import LargeDict, State, command
 from raftfast.testing import Cluster
 from raftfast.typed.containers.texts import values_of
 from raftfast.typed.large_dict.form import LargeForm
-from raftfast.typed.router import OWN
+from raftfast.typed.machine.router import OWN
 from raftfast.typed.values import codec, codec_py
 from raftfast.typed.values.encoding import Form
 from updated_members import Members

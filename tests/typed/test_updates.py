@@ -12,8 +12,8 @@ import pytest
 import raftfast
 from raftfast import InvariantViolation, SnapshotError, State
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.program_tables import AGREED, PROGRAM
-from raftfast.typed.router import OWN, TABLES, Router
+from raftfast.typed.machine.program_tables import AGREED, PROGRAM
+from raftfast.typed.machine.router import OWN, TABLES, Router
 from raftfast.typed.state.program import Program, is_same, with_recorded_defaults
 from releases import release
 

@@ -18,7 +18,7 @@ from raftfast.core.metadata.entries import NodeForget
 from raftfast.core.metadata.state import ClusterState
 from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import StateMachine
-from raftfast.typed.command_code import check_deterministic
+from raftfast.typed.edits.command_code import check_deterministic
 from raftfast.typed.state.state import State
 
 from .checks import catching_up

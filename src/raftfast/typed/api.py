@@ -3,7 +3,6 @@
 Its own imports are not lazy: the first use of a name loads the whole folder, so no later call waits for an import.
 """
 
-from .command_code import code_of
 from .containers import counters, dicts, locks, sets
 from .containers.background.periodic import every
 from .containers.background.records import record_of
@@ -24,11 +23,12 @@ from .containers.tables.job_moves import names_of
 from .containers.tables.job_tables import JobTables
 from .containers.tables.retries import MAX_PAUSE, PAUSE
 from .containers.transactions import Transaction, TransactionBlock, TransactionDict, wrong_lease
+from .edits.command_code import code_of
 from .large_dict.mapping import LargeDict
 from .large_dict.ordered.queries import Index
-from .program_names import Programs
 from .shared import NodeCalls, TypedMachine
 from .state.state import BlockingState, Call, State, command
+from .updates.program_names import Programs
 from .values.encoding import store_as
 
 __all__ = [

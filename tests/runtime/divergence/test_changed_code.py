@@ -25,7 +25,7 @@ from raftfast.runtime.divergence.changed_code import CodeWatch
 from raftfast.runtime.divergence.digests import Digests
 from raftfast.runtime.snapshots.compaction import Compaction, Reason
 from raftfast.testing import Cluster
-from raftfast.typed import command_code
+from raftfast.typed.edits import command_code
 from written_releases import Releases
 
 pytestmark = pytest.mark.medium

@@ -14,8 +14,8 @@ from node_cluster import ELECTIONS, PATIENCE
 from raftfast import CommandFailed, Node, NotLinearizable, Rejected, UnknownOutcome, cli
 from raftfast.errors import InvariantViolation
 from raftfast.node.internals import run_of
-from raftfast.typed.command_code import CommandCode
-from raftfast.typed.router import Router
+from raftfast.typed.edits.command_code import CommandCode
+from raftfast.typed.machine.router import Router
 from written_releases import Releases
 
 pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_comparisons")]
@@ -229,7 +229,7 @@ async def test_client_of_an_edited_member_checks_its_answers(release, tmp_path, 
         await made.members[1].close()
         call = asyncio.ensure_future(client.state.note("late", "text"))
         with monkeypatch.context() as patch:
-            patch.setattr("raftfast.typed.code_in_force.CodeTable.put", lambda self: None)  # the call comes first
+            patch.setattr("raftfast.typed.edits.code_in_force.CodeTable.put", lambda self: None)  # the call comes first
             start = asyncio.ensure_future(made.server(1, state=upper()))
             await until(lambda: call.done() or client._member().proposals.pending.held_answers)
         with pytest.raises(UnknownOutcome):

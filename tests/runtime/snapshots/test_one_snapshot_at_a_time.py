@@ -20,7 +20,7 @@ from raftfast.node.state_digest import digest_steps
 from raftfast.runtime import procedures
 from raftfast.runtime.snapshots.compaction import Reason
 from raftfast.testing import CALM, Cluster, SimulationFailure
-from raftfast.typed.router import Router
+from raftfast.typed.machine.router import Router
 from strict import StrictSimulation
 from wiring import Commands, Host, Wiring
 

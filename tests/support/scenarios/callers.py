@@ -20,7 +20,7 @@ from raftfast.testing.world.settings import draw_config, draw_faults
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.locks import Lease, Lock, singleton
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.router import TABLES
+from raftfast.typed.machine.router import TABLES
 from strict import StrictSimulation
 
 from .guarded_data import GuardedData

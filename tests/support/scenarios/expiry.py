@@ -26,7 +26,7 @@ from raftfast.testing.world.settings import Faults
 from raftfast.typed.containers.dicts import SharedDict
 from raftfast.typed.containers.queues.queues import SharedQueue
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.router import TABLES, Router
+from raftfast.typed.machine.router import TABLES, Router
 from strict import StrictSimulation
 
 from .service import Service

@@ -27,7 +27,7 @@ from raftfast.testing.world.process import SimulatedNode
 from raftfast.testing.world.settings import Faults
 from raftfast.typed.containers.locks import Lock
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.router import TABLES, Router
+from raftfast.typed.machine.router import TABLES, Router
 
 from .client_runs import CHEAP_MARK, ClientSimulation
 from .loop import NodeLoop

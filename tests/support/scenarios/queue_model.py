@@ -16,7 +16,7 @@ from typing import Any
 
 from raftfast.testing.checks.invariants import BrokenInvariant
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.router import TABLES, Router
+from raftfast.typed.machine.router import TABLES, Router
 
 __all__ = ["Model", "ModelledRouters"]
 

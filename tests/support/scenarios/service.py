@@ -20,7 +20,7 @@ from raftfast.runtime.procedures import Procedure, send_calls
 from raftfast.typed.containers.base import TableAccess
 from raftfast.typed.containers.fences import checked, conditions_of, fences_for
 from raftfast.typed.containers.queues.stopping import hand_back
-from raftfast.typed.router import TABLES, Router
+from raftfast.typed.machine.router import TABLES, Router
 
 from .loop import NodeLoop
 

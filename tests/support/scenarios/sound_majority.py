@@ -25,7 +25,7 @@ from raftfast.testing.world.process import SimulatedNode
 from raftfast.testing.world.settings import Faults, draw_config, draw_faults
 from raftfast.typed.containers.locks import Lock
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.router import TABLES, Router
+from raftfast.typed.machine.router import TABLES, Router
 
 from .client_runs import ClientSimulation
 from .lasting_faults import LastingFaults, LastingStorm, is_frozen

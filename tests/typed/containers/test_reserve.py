@@ -6,7 +6,7 @@ import pytest
 
 from raftfast.typed.containers.reserve import RULES
 from raftfast.typed.containers.tables.job_tables import JobTables
-from raftfast.typed.router import TABLES, Router
+from raftfast.typed.machine.router import TABLES, Router
 
 
 def is_accepted(command: bytes) -> bool:

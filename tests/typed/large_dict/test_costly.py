@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftfast import LargeDict, State, command
-from raftfast.typed import router, sizes, snapshots
+from raftfast.typed.machine import router, sizes, snapshots
 
 
 @dataclass

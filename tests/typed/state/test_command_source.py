@@ -11,8 +11,8 @@ import pytest
 
 import raftfast
 from raftfast.testing import Cluster
-from raftfast.typed.command_code import CommandCode, refuse_nondeterministic
-from raftfast.typed.router import Router
+from raftfast.typed.edits.command_code import CommandCode, refuse_nondeterministic
+from raftfast.typed.machine.router import Router
 from strict import StrictSimulation
 from written_releases import Releases
 

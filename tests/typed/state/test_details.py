@@ -27,7 +27,7 @@ import pytest
 import raftfast
 from raftfast import LargeDict, SnapshotError, State, command
 from raftfast.typed.details import writing
-from raftfast.typed.router import OWN, Router
+from raftfast.typed.machine.router import OWN, Router
 from raftfast.typed.state import capture
 from raftfast.typed.values.library_types import masked
 from raftfast.version import since

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from raftfast.typed.command_code import CommandCode
-from raftfast.typed.router import Router
+from raftfast.typed.edits.command_code import CommandCode
+from raftfast.typed.machine.router import Router
 from raftfast.version import since
 
 FILES = {

@@ -17,7 +17,7 @@ import pytest
 
 from raftfast import LargeDict, Node, SnapshotError, State, command
 from raftfast.typed.details import sieve
-from raftfast.typed.router import OWN, Router
+from raftfast.typed.machine.router import OWN, Router
 from raftfast.typed.state.capture import without_details
 from raftfast.typed.values.encoding import form_of
 from raftfast.typed.values.library_types import masked

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from raftfast.typed.command_code import refuse_nondeterministic
 from raftfast.typed.containers.texts import values_of
+from raftfast.typed.edits.command_code import refuse_nondeterministic
 from updated_members import Members
 
 HEAD = """

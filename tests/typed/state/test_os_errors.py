@@ -12,7 +12,7 @@ import raftfast
 from raftfast import CommandFailed, blocking
 from raftfast.hot import batch
 from raftfast.testing import SimulationFailure
-from raftfast.typed.router import OWN, Router
+from raftfast.typed.machine.router import OWN, Router
 from strict import StrictSimulation
 
 

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 import raftfast
-from raftfast.typed.command_code import CommandCode
-from raftfast.typed.router import Router
+from raftfast.typed.edits.command_code import CommandCode
+from raftfast.typed.machine.router import Router
 
 FILES = {
     "__init__": "",

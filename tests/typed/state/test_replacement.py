@@ -16,7 +16,7 @@ from client_cluster import Ledger, site
 from raftfast.statemachine import prepare_restore
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.containers.tables.watchers import Watcher
-from raftfast.typed.router import Router
+from raftfast.typed.machine.router import Router
 
 
 class OwnFormat(raftfast.State):

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftfast.typed.command_code import refuse_nondeterministic
+from raftfast.typed.edits.command_code import refuse_nondeterministic
 from written_releases import Releases
 
 PROGRAM = """

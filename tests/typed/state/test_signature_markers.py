@@ -16,7 +16,7 @@ from node_cluster import CONFIG
 from raftfast import Rejected, State, blocking, command
 from raftfast.testing import CALM, Cluster
 from raftfast.testing.user_state.random_commands import commands_of
-from raftfast.typed.router import Router
+from raftfast.typed.machine.router import Router
 
 NAMES = ("a", "b", "c")
 

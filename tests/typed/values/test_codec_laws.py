@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 import raftfast
 from drawn_classes import Drawn, drawn_types, exact, hooks_running, mutable_ids, parts
 from raftfast.typed.containers.tables.tables import Tables
-from raftfast.typed.program_tables import AGREED, PROGRAM
-from raftfast.typed.router import OWN, TABLES, Router
+from raftfast.typed.machine.program_tables import AGREED, PROGRAM
+from raftfast.typed.machine.router import OWN, TABLES, Router
 from raftfast.typed.state.program import with_recorded_defaults
 from raftfast.typed.values.encoding import Dialect, Form, Unreadable, Unwritten, packed
 from twins import IMPLEMENTATIONS, load_twin

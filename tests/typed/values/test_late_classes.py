@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftfast.errors import SnapshotError
-from raftfast.typed.command_code import check_deterministic
+from raftfast.typed.edits.command_code import check_deterministic
 from written_releases import Releases
 
 SHOP = """

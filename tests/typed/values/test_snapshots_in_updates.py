@@ -16,7 +16,7 @@ import raftfast
 from drawn_updates import KEYS, Author, Place, Type, described
 from raftfast import LargeDict
 from raftfast.errors import SnapshotError
-from raftfast.typed.router import OWN
+from raftfast.typed.machine.router import OWN
 from raftfast.typed.state import plan
 from raftfast.typed.values import codec, none_keys
 from raftfast.typed.values.encoding import Form, Unreadable, form_of

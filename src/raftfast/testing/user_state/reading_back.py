@@ -11,8 +11,8 @@ from typing import Any
 
 from raftfast.statemachine import StateMachine
 from raftfast.typed.large_dict.mapping import LargeDict
-from raftfast.typed.router import Router
-from raftfast.typed.snapshot_layout import split_snapshot
+from raftfast.typed.machine.router import Router
+from raftfast.typed.machine.snapshot_layout import split_snapshot
 from raftfast.typed.state.capture import without_details
 from raftfast.typed.state.replacement import NewFields
 from raftfast.typed.state.state import State

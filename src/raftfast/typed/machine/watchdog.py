@@ -6,9 +6,9 @@ from contextvars import Context
 from weakref import ref
 
 from raftfast.runtime.facts import NodeFacts
+from raftfast.typed.state.state import State
 
 from .router import SKIP
-from .state.state import State
 
 _INTERVAL = 2.0
 _INTERVALS = 5

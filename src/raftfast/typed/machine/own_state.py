@@ -4,15 +4,15 @@ from collections.abc import Callable
 
 from raftfast.machine_calls import uses_yield
 from raftfast.statemachine import LeveledMachine
+from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.state import dispatch
+from raftfast.typed.state.conversion import Conversion
+from raftfast.typed.state.plan import ClusterSchema
+from raftfast.typed.state.program import Program, is_same
+from raftfast.typed.state.state import State
 from raftfast.version import since
 
-from .containers.tables.tables import Tables
 from .program_tables import PROGRAM, agreed_in
-from .state import dispatch
-from .state.conversion import Conversion
-from .state.plan import ClusterSchema
-from .state.program import Program, is_same
-from .state.state import State
 
 
 class OwnState:

@@ -1,7 +1,7 @@
 """The tables in which a cluster keeps the programs of its members, and the one that it has agreed on."""
 
-from .containers.tables.tables import Item, Tables
-from .state.program import Program, lacks_fields_set
+from raftfast.typed.containers.tables.tables import Item, Tables
+from raftfast.typed.state.program import Program, lacks_fields_set
 
 VERSIONS = "versions"
 """The table with the program that each member has published."""

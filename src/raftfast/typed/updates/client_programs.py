@@ -7,8 +7,7 @@ left, also across a restart of the member. So a client that changes to another m
 import hashlib
 
 from raftfast.runtime.facts import NodeFacts
-
-from .containers.tables.tables import Tables
+from raftfast.typed.containers.tables.tables import Tables
 
 _TABLE = "clients"
 

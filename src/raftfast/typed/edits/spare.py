@@ -7,10 +7,9 @@ from functools import partial
 
 from raftfast.runtime.divergence.interfaces import Spare
 from raftfast.statemachine import Replacement
-
-from .router import Router
-from .state.replacement import NewFields
-from .state.state import State
+from raftfast.typed.machine.router import Router
+from raftfast.typed.state.replacement import NewFields
+from raftfast.typed.state.state import State
 
 
 def spare_maker(state: State) -> Callable[[], Spare] | None:

@@ -7,8 +7,7 @@ counts the time by its own clock, and the leader has no special part.
 import math
 
 from raftfast.runtime.facts import NodeFacts
-
-from .containers.tables.tables import Tables
+from raftfast.typed.containers.tables.tables import Tables
 
 _TABLE = "delays"
 

@@ -4,8 +4,7 @@ from collections.abc import Iterator
 from itertools import chain
 
 from raftfast.errors import SnapshotError
-
-from .containers.tables.tables import Lines
+from raftfast.typed.containers.tables.tables import Lines
 
 
 def with_size(tables: Lines) -> Iterator[bytes]:

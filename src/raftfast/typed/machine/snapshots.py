@@ -8,8 +8,12 @@ from raftfast.errors import SnapshotError
 from raftfast.machine_calls import LiveSnapshot, Pieces, take_snapshot
 from raftfast.runtime import stale
 from raftfast.statemachine import Replacement
+from raftfast.typed.containers.tables.tables import Tables, freed_on_error
+from raftfast.typed.state.plan import ClusterSchema
+from raftfast.typed.state.replacement import NewAttributes, NewFields
+from raftfast.typed.state.state import State
+from raftfast.typed.values.pieces import Part
 
-from .containers.tables.tables import Tables, freed_on_error
 from .own_state import OwnState
 from .program_tables import PROGRAM, agreed_in
 from .sizes import (
@@ -22,10 +26,6 @@ from .sizes import (
     SizeWatch,
 )
 from .snapshot_layout import split_snapshot, with_size
-from .state.plan import ClusterSchema
-from .state.replacement import NewAttributes, NewFields
-from .state.state import State
-from .values.pieces import Part
 
 
 class TypedSnapshots:

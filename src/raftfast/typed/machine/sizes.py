@@ -9,16 +9,23 @@ from datetime import time, timedelta
 from typing import Any, NamedTuple
 
 from raftfast.extensions import COMPILED
-
-from .state.kept_causes import usual_cause
-from .state.plan import Plan
-from .values.builtin_types import Flags, HookShape
-from .values.counting import count_values
-from .values.inner_shapes import shapes_inside
-from .values.records import RecordShape, only_slots
-from .values.shapes import CollectionShape, ConvertedShape, DictShape, OptionalShape, ScalarShape, Shape, shown
-from .values.singles import is_single
-from .values.unions import UnionShape
+from raftfast.typed.state.kept_causes import usual_cause
+from raftfast.typed.state.plan import Plan
+from raftfast.typed.values.builtin_types import Flags, HookShape
+from raftfast.typed.values.counting import count_values
+from raftfast.typed.values.inner_shapes import shapes_inside
+from raftfast.typed.values.records import RecordShape, only_slots
+from raftfast.typed.values.shapes import (
+    CollectionShape,
+    ConvertedShape,
+    DictShape,
+    OptionalShape,
+    ScalarShape,
+    Shape,
+    shown,
+)
+from raftfast.typed.values.singles import is_single
+from raftfast.typed.values.unions import UnionShape
 
 _SLOWDOWN = 1 if COMPILED else 10
 """The pure package takes about so many times as long for a snapshot or a restore."""

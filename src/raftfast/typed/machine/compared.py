@@ -10,17 +10,17 @@ from functools import partial
 from itertools import chain
 
 from raftfast.machine_calls import LiveSnapshot, Pieces, pieces_of
+from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.state.capture import DigestCapture, without_details
+from raftfast.typed.state.plan import ClusterSchema
+from raftfast.typed.state.program import Program, as_read_by, without_fields_set
+from raftfast.typed.state.state import State
+from raftfast.typed.values.pieces import Part, finished
 from raftfast.version import DIGEST_FORM, since
 
-from .containers.tables.tables import Tables
 from .own_state import OwnState
 from .program_tables import all_store_fields_set
 from .snapshot_layout import split_snapshot
-from .state.capture import DigestCapture, without_details
-from .state.plan import ClusterSchema
-from .state.program import Program, as_read_by, without_fields_set
-from .state.state import State
-from .values.pieces import Part, finished
 
 
 class Compared:

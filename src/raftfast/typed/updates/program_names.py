@@ -4,9 +4,10 @@ import json
 import logging
 from typing import NamedTuple
 
+from raftfast.typed.state.program import Program
+from raftfast.typed.values.encoding import Tree
+
 from .client_programs import digest_of
-from .state.program import Program
-from .values.encoding import Tree
 
 _log = logging.getLogger("raftfast.node")
 

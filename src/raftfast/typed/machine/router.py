@@ -12,19 +12,19 @@ from raftfast.core.calls.cost import SLOW_COMMAND
 from raftfast.errors import CarriedError, ConfigError, InvariantViolation, ProgramMismatch
 from raftfast.runtime.collector_times import was_collecting
 from raftfast.statemachine import LeveledMachine, Replacement
+from raftfast.typed.containers.reserve import may_use_reserve
+from raftfast.typed.containers.tables import conditions, table_set
+from raftfast.typed.containers.tables.job_tables import JobTables
+from raftfast.typed.containers.tables.tables import Write
+from raftfast.typed.state import dispatch
+from raftfast.typed.state.own_errors import is_result
+from raftfast.typed.state.program import Program
+from raftfast.typed.state.state import State
 
 from .compared import Compared
-from .containers.reserve import may_use_reserve
-from .containers.tables import conditions, table_set
-from .containers.tables.job_tables import JobTables
-from .containers.tables.tables import Write
 from .own_state import OwnState
 from .program_tables import CODE, PROGRAM
 from .snapshots import TypedSnapshots
-from .state import dispatch
-from .state.own_errors import is_result
-from .state.program import Program
-from .state.state import State
 
 OWN = dispatch.OWN
 TABLES = dispatch.TABLES

@@ -12,14 +12,14 @@ from typing import Any, NamedTuple
 from raftfast.runtime.divergence.digests import hash_of
 from raftfast.runtime.divergence.interfaces import Code, CodeChange
 from raftfast.statemachine import StateMachine
+from raftfast.typed.machine.router import OWN, Router
+from raftfast.typed.state.enum_orders import enum_orders, reordered
+from raftfast.typed.state.lost_attributes import is_reset
+from raftfast.typed.state.source import BODY, Files, Parts, Reach, Search, differing, digest_of, modules_of, recipes_of
+from raftfast.typed.state.state import Command, State
 
 from .code_in_force import CodeTable
-from .router import OWN, Router
 from .spare import spare_maker
-from .state.enum_orders import enum_orders, reordered
-from .state.lost_attributes import is_reset
-from .state.source import BODY, Files, Parts, Reach, Search, differing, digest_of, modules_of, recipes_of
-from .state.state import Command, State
 
 _Keys = Callable[[], Sequence[bytes]]
 

@@ -11,12 +11,11 @@ from raftfast.runtime.command_context import detached_context
 from raftfast.runtime.divergence.digests import hash_of
 from raftfast.runtime.divergence.interfaces import CodeInForce
 from raftfast.runtime.tasks import start_task
-
-from .containers.tables.tables import Write
-from .program_tables import CODE
-from .router import OWN, Router
-from .state.own_errors import MARK
-from .state.state import State
+from raftfast.typed.containers.tables.tables import Write
+from raftfast.typed.machine.program_tables import CODE
+from raftfast.typed.machine.router import OWN, Router
+from raftfast.typed.state.own_errors import MARK
+from raftfast.typed.state.state import State
 
 _SOURCE, _SWITCH, _DIFFERENCE, _ABSENT = "source", "switch", "difference", "absent"
 """The keys. A switch writes the first two."""

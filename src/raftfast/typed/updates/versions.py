@@ -18,18 +18,18 @@ from typing import Any
 from raftfast.errors import Dropped, InvariantViolation, RaftError, Rejected
 from raftfast.runtime.background import Failures, repeat, run_until
 from raftfast.runtime.facts import NodeFacts
+from raftfast.typed.containers.tables.job_tables import JobTables
+from raftfast.typed.containers.tables.tables import Write
+from raftfast.typed.machine.program_tables import AGREED, PROGRAM, VERSIONS, published_in
+from raftfast.typed.state.commands import CommandSpec
+from raftfast.typed.state.mixed_calls import CallEncoder, known_by_all
+from raftfast.typed.state.program import Program, common, is_same, with_recorded_defaults
+from raftfast.typed.state.state import State
+from raftfast.typed.values.encoding import Lacking
 
 from .agreement_delay import AgreementDelay
 from .client_programs import ClientPrograms, digest_of
-from .containers.tables.job_tables import JobTables
-from .containers.tables.tables import Write
 from .program_names import Programs, log_changes, name_of
-from .program_tables import AGREED, PROGRAM, VERSIONS, published_in
-from .state.commands import CommandSpec
-from .state.mixed_calls import CallEncoder, known_by_all
-from .state.program import Program, common, is_same, with_recorded_defaults
-from .state.state import State
-from .values.encoding import Lacking
 
 _RETRY_SECONDS = 0.5
 """Seconds between attempts of a member to publish its program, or to record it as the agreed one."""
