@@ -4,6 +4,7 @@ import errno
 import gzip
 import os
 from datetime import UTC, datetime
+from pathlib import PurePath
 from urllib.error import URLError
 
 import pytest
@@ -60,6 +61,10 @@ class Commands(blocking.State):
     def declared(self, name: str) -> None:
         FAULTS[name]()
 
+    @raftfast.command(raises=(FileNotFoundError, OSError))
+    def find(self, path: str) -> None:
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path or PurePath("/b"))
+
 
 class Orders(Commands):
     count: int
@@ -91,6 +96,18 @@ def stops(state, verb, name):
 def test_only_an_error_of_the_machine_stops_a_node(name, verb):
     assert stops(Orders(), verb, name) == (name in LOCAL)
     assert stops(Journal(), verb, name) == (name not in RESULTS)
+
+
+def test_class_that_a_command_names_may_have_the_text_of_the_system(tmp_path, caplog):
+    assert stops(Journal(), "find", "/a")
+    with blocking.Node(tmp_path, state=Orders()) as node:
+        with pytest.raises(FileNotFoundError) as raised:
+            node.state.find("/a")
+        assert (raised.value.errno, raised.value.filename) == (errno.ENOENT, "/a")
+        assert "FileNotFoundError" not in caplog.text  # the answer holds a whole copy
+        with pytest.raises(FileNotFoundError, match="/b"):  # no answer can hold that path
+            node.state.find("")
+        assert node.state.add() == 1
 
 
 def test_error_that_the_program_is_handling_does_not_count():
