@@ -61,6 +61,14 @@ class App(raftfast.State):
         self.taken[seat] = name
         return True
 
+    def _check(self, seat):
+        if self._is_taken(seat):
+            raise KeyError(seat)
+
+    def _check_and_book(self, seat):
+        self._check(seat)
+        return self._book(seat, "")
+
     def _is_taken(self, seat):
         return seat in self.taken
 
@@ -172,6 +180,10 @@ def test_value_that_may_be_none_is_not_given(refusal, body: str, is_refused: boo
         ("with Item(self): pass", class_with("name.value = uuid4()")),
         ("item: Item = self.value\nreturn copy.replace(item)", dataclass_with("self.id = uuid4()")),
         ("return Item.model_validate({})", MODEL + "def model_post_init(self, context): self.name = uuid4()"),
+        ("return list(map(Item, self.names))", dataclass_with("self.id = uuid4()")),
+        ("Item(name)[name] = 1", class_with("pass\n def __setitem__(self, key, value):", "self.id = uuid4()")),
+        ("Item(name).n = 1", class_with("pass\n def __setattr__(self, key, value):", "vars(self)['id'] = uuid4()")),
+        ("Item(name).n = 1", class_with("pass\n def _set(self, n):", "self.id = uuid4()\n n = property(fset=_set)")),
         ("return IDS.pop()", "class Ids:\n def pop(self): return uuid4()\nIDS = Ids()"),
         ("return Item(name=name)", MODEL + "@pydantic.field_validator('name')\n def tag(cls, v): return f'{uuid4()}'"),
     ],
@@ -208,6 +220,7 @@ def test_method_of_a_record_is_found_whatever_its_name(refusal, body: str) -> No
         ("digest = hashlib.sha256(name.encode())\ndigest.update(None)", ""),
         ("self._untyped(name).free.update([], [])", ""),
         ("for note in self.notes: note.touch()", ""),
+        ("Item(name)[name] = at", class_with("pass\n def __setitem__(self, key, at=None):", "self.at = at or now()")),
         ("return Item(name)", class_with("logging.info('%s', time.time())")),
         ("with Item(name): self.value = name", class_with("self.began = time.time()")),
         ("watch = Item(name)\nself.value = 1\nlogging.info('%s', watch.began)", class_with("self.began = time.time()")),
@@ -256,6 +269,11 @@ def test_sound_call_is_not_refused(refusal, body: str, top: str) -> None:
         "for key in self.groups:\n for seat in self.groups[key]: return key, seat",
         "for seat in self.free:\n self.names.append(seat)\n if seat == name: break",
         "for seat in self.free:\n for letter in seat:\n  return letter",
+        "for seat in self.free:\n self._check_and_book(seat)\n break",
+        "for seat in self.free:\n setattr(self, 'value', seat)\n break",
+        "for seat in self.free:\n if seat.row == name: return seat",
+        "found = False\nfor seat in self.free:\n found = seat.upper()\n break\nreturn found",
+        "for seat in self.free:\n if seat == name: continue\n return seat",
     ],
 )
 def test_loop_that_ends_early_with_an_item_of_a_set_is_refused(refusal, body: str) -> None:
@@ -311,6 +329,17 @@ def test_first_item_of_a_set_is_refused_in_any_form(refusal, choice: str) -> Non
         "return sorted(list(self.free)[:])",
         "def reaches(key, seen):\n for each in self.groups[key]:\n  if reaches(each, seen): return True",
         "todo = {name}\nwhile todo: self.free.add(todo.pop())",
+        "for seat in tags:\n self._check(seat)\n if seat in self.free: return False",
+        "for seat in tags:\n try: int(seat)\n except ValueError: return False",
+        "for seat in self.free:\n if seat.id == name: return seat",
+        "for seat in self.free:\n if seat != name: continue\n self.free.remove(seat)\n return seat",
+        "if len(tags) == 1:\n for seat in tags: return seat",
+        "ok = True\nfor seat in tags:\n ok = ok and seat.isalpha()\n if not ok: break\nreturn ok",
+        "bad = None\nfor seat in tags:\n if seat in self.taken:\n  bad = seat\n  break\nif bad: raise KeyError(bad)",
+        "left = self.taken.copy()\nfor seat in tags:\n if seat not in left: return\n del left[seat]\nself.taken = left",
+        "def go(key, seen):\n for it in self.groups[key]:\n  seen.add(it)\n  if go(it, seen): return True\n"
+        "for it in tags:\n maybe.add(it)\n if go(it, maybe): return True",
+        "seats = list(tags)\nfor at in range(0, len(seats), 9): self.free.update(seats[at : at + 9])",
     ],
 )
 def test_order_that_does_not_matter_is_not_refused(refusal, body: str) -> None:

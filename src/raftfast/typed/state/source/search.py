@@ -9,6 +9,7 @@ import sys
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from enum import Enum
+from functools import partial
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -24,10 +25,12 @@ from .members import Member, Members, inherited, members_of
 from .namespaces import SELF, Namespace, in_order, is_constant
 from .recipes import lost_values_in
 from .reports import notes_in, notices_in, reports_in, timed_blocks_in, timings_in, unread_in
-from .set_order import SetOrder
+from .set_order import TAKERS, Effects, SetOrder
 from .syntax import Function, changed_in, last_name_of, path_of, root_of, walk
 
 _METHODS = (FunctionType, property, classmethod, staticmethod)
+
+_ITEM_METHODS = {ast.Load: "__getitem__", ast.Store: "__setitem__", ast.Del: "__delitem__"}
 
 _REBUILDERS = frozenset({"replace", "evolve", "model_validate", "model_validate_json"})
 """The functions of libraries that run the constructors of a record, and may give each value."""
@@ -183,7 +186,7 @@ class Search:
         code = _Code(nodes, names, types, call, source.variables, notices_in(nodes, names.is_instance), missing)
         self._search(summary, code)
         with self._files.attempt(f"the sets of `{function.__qualname__}`"):
-            order = SetOrder(nodes, types, lambda call: self._has_effect(call, code))
+            order = SetOrder(nodes, types, Effects(partial(self._has_effect, code), partial(self._only_checks, code)))
             summary.uses += map(names.place_of, order.uses())
             summary.uses += (f"the order of {names.place_of(each)} in a loop that ends early" for each in order.loops())
         if is_of_state and (place := self._files.place_of(function)):
@@ -214,6 +217,8 @@ class Search:
         uses = []
         for node in nodes:
             try:
+                if type(node) is ast.Subscript or (type(node) is ast.Attribute and type(node.ctx) is ast.Store):
+                    self._search_hooks(summary, node, code)
                 if type(node) is ast.Call:
                     if self._search_call(summary, node, code):
                         uses.append(node)
@@ -257,6 +262,8 @@ class Search:
         has_stars = any(isinstance(each, ast.Starred) for each in call.args)
         if not has_stars and is_local_call(called, len(call.args) + len(call.keywords)):
             return True
+        if called is map and call.args:
+            called, call = code.names.value_of(call.args[0]), ast.Call(call.args[0], call.args[1:])
         if isinstance(called, type):
             self._search_record(summary, called, call, code)
         elif call.args and (name := last_name_of(call.func)) in _REBUILDERS and not self._function_in(called):
@@ -276,6 +283,17 @@ class Search:
         if is_of_variable and (found := self._members.property_at(node, code.names)):
             self._follow(summary, found, None, None, code)
 
+    def _search_hooks(self, summary: _Summary, node: ast.Attribute | ast.Subscript, code: _Code) -> None:
+        """Searches what an object runs for `row[key]` or `row.name = value`."""
+        for kind in map(kind_of, filter(code.types.is_own, code.types.of(node.value))):
+            if isinstance(node, ast.Subscript):
+                hooks = [inspect.getattr_static(kind, _ITEM_METHODS[type(node.ctx)], None)]
+            else:
+                member = inspect.getattr_static(kind, node.attr, None)
+                hooks = [inspect.getattr_static(kind, "__setattr__"), type(member) is property and member.fset]
+            for hook in hooks:
+                self._follow(summary, hook, kind, ast.Call(node, [ast.Starred(node)]), code)
+
     def _methods_at(self, node: ast.Attribute, call: ast.Call | None, code: _Code) -> tuple[list[Member], bool]:
         """Returns the own methods that an attribute may stand for, and whether the type of its object is known."""
         if path_of(getattr(node.value, "func", node)) == ("super",) and code.call and code.call.owner:
@@ -284,7 +302,7 @@ class Search:
             members, is_sure = self._members.named(node.attr, code.types.of(node.value), call)
         return [each for each in members if type(each[1]) in _METHODS and self._function_in(each[1])], is_sure
 
-    def _has_effect(self, call: ast.Call, code: _Code) -> bool:
+    def _has_effect(self, code: _Code, call: ast.Call) -> bool:
         """Returns whether a call is that of own code which changes a field, or the object whose method it is."""
         called = call.func
         if isinstance(called, ast.Attribute):
@@ -296,6 +314,35 @@ class Search:
         return code.names.value_of(getattr(called, "value", called)) is not SELF and self._changes_a_field(
             call, code.names
         )
+
+    def _only_checks(self, code: _Code, call: ast.Call, seen: tuple[FunctionType, ...] = ()) -> bool:
+        """Returns whether a call is sure to change nothing, as with `int(text)` or an own function that only raises."""
+        called = code.names.value_of(call.func)
+        if isinstance(called, type) and not self._files.is_own(called):
+            return True
+        functions = self._functions_at(call, code)
+        for function, owner in (each for each in functions if each[0] not in seen):
+            if not (source := self._files.function_of(function)) or source.globals:
+                return False
+            names = self._namespace(function.__globals__)
+            names.add_closure(function)
+            types = self._inference(names, source, owner)
+            names.add_variables(source, is_of_state=owner is self._files.state)
+            inner = _Code(source.without(reports_in(source)), names, types)
+            statements = {each.value for each in inner.nodes if type(each) is ast.Expr}
+            if changed_in(each for each in inner.nodes if type(each) is not ast.Expr):
+                return False
+            for each in (it for it in inner.nodes if type(it) is ast.Call):
+                may_change = each in statements or last_name_of(each) in TAKERS or self._functions_at(each, inner)
+                if may_change and not self._only_checks(inner, each, (*seen, function)):
+                    return False
+        return bool(functions)
+
+    def _functions_at(self, call: ast.Call, code: _Code) -> list[tuple[FunctionType, type | None]]:
+        """Returns the own functions that a call may run, each with its class."""
+        methods = self._methods_at(call.func, call, code)[0] if type(call.func) is ast.Attribute else []
+        found: Iterable[tuple[type | None, Any]] = methods or [(None, code.names.value_of(call.func))]
+        return [(function, kind) for kind, each in found if (function := self._function_in(each))]
 
     def _follow(
         self,
