@@ -174,6 +174,8 @@ class Calendar(State):
 
     @raftfast.command
     def add(self, when: float) -> int:
+        if when > 1e12:
+            raise MemoryError
         self.days.append(str(datetime.fromtimestamp(when)))
         return len(self.days)
 
