@@ -30,7 +30,7 @@ class Pair[K = date, V = list[K]]:
     rest: V
 
 
-class Page[T = date](pydantic.BaseModel):
+class Leaf[T = date](pydantic.BaseModel):
     item: T
 
 
@@ -52,7 +52,7 @@ type Table[K, V = date] = dict[K, V]
         (Box[int], Box(5), Box(DAY)),
         (Crate, Crate(DAY), Crate(5)),
         (Pair, Pair(DAY, [DAY]), Pair(DAY, [5])),
-        (Page, Page(item=DAY), Page.model_construct(item=5)),
+        (Leaf, Leaf(item=DAY), Leaf.model_construct(item=5)),
         (Table[str], {"a": DAY}, {"a": 5}),
         (Reply, {"data": "a"}, {"data": 5}),
         (DateReply, {"data": DAY}, {"data": b""}),
@@ -78,7 +78,7 @@ class LongerOrder:
 
 class Repository[K, V](State):
     rows: LargeDict[K, V]
-    pages: list[Page[K]]
+    pages: list[Leaf[K]]
     last: K | None
     by_day = Index("rows", "day")
 
@@ -102,7 +102,7 @@ class LongerOrders(ByDay[LongerOrder]):
 
 class PlainOrders(State):
     rows: LargeDict[date, Order]
-    pages: list[Page[date]]
+    pages: list[Leaf[date]]
     last: date | None
 
     @command
