@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -504,7 +504,7 @@ class Edits(ClientSimulation):
         voters = [node for node in self.nodes if node.node_id in self.leader().member.raft.voters]
         return self.rng.sample(voters, len(voters))
 
-    def _call_ready(self, timeouts: float, calls: list[Any] | None = None) -> None:
+    def _call_ready(self, timeouts: float, calls: list[Any] | None = None, until: Callable[[], bool] = bool) -> None:
         """Calls and reads the processes that are ready, as a load balancer does."""
         for _ in range(round(10 * timeouts)):
             ready = [it for it in [*self.nodes, *self.clients] if it.is_up and not it.stopping and is_ready(it.member)]
@@ -513,15 +513,21 @@ class Edits(ClientSimulation):
                 call = self.read(node) if self.rng.random() < 0.3 else self.propose(node, default_command(self.rng))
                 if calls is not None:
                     calls.append((node, node.life, call))
-            self.run_for(self._timeout / 10)
+            self.run_until(until, self._timeout / 10)
 
     def _restart_with(self, node: _Node, release: Release, calls: list[Any] | None = None, patience: int = 10) -> bool:
         """Restarts a member gracefully, under load. Returns whether it becomes ready in so many node timeouts."""
         node.release = release
-        node.stop_gracefully(self._timeout * self.rng.random())
-        for _ in range(5 * patience):
-            self._call_ready(0.2, calls)
-            if node.running is release and node.is_up and is_ready(node.member):
+        down = self.rng.choice((1, 3)) * self.rng.random()  # after a long time, it is listed as absent
+        node.stop_gracefully(self._timeout * down)
+
+        def is_back() -> bool:
+            return node.running is release and node.is_up and is_ready(node.member)
+
+        for _ in range(round(10 * (patience + down))):
+            self._call_ready(0.1, calls, until=is_back)
+            if is_back():
+                self._check_switch(node)
                 return True
         return False
 
@@ -653,8 +659,12 @@ class Edits(ClientSimulation):
             or self.run_until(lambda: node.is_up and is_ready(node.member), 20 * self._timeout)
         ):
             self.fail(f"node {node.number} does not become ready, although no call differs any more")
-        most = [each for each in self.nodes if each.node_id in self._voter_ids and each.running is release]
-        if 2 * len(most) > len(self._voter_ids) > 2 and node.code.other_commands():
+        self._check_switch(node)
+
+    def _check_switch(self, node: _Node) -> None:
+        """The rollout goes on when a member is ready, and may stop the last voter with the old code."""
+        most = [each for each in self.nodes if each.node_id in self._voter_ids and each.running is node.running]
+        if 2 * len(most) > len(self._voter_ids) > 2 and node in most and node.code.other_commands():
             self.fail(f"node {node.number} is ready before the code of most voters is in force")
 
     def change_and_restart(self) -> None:

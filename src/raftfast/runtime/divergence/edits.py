@@ -316,8 +316,8 @@ class Edits:
             self._confirm(index)
         if is_voter and verdict.basis.source == self._code.source and self._code.other_commands():
             self._put_in_force(now)
-        elif is_voter and (verdict.basis.source == UNKNOWN or own.is_in_force):
-            self._limit_start(now)
+        elif is_voter and (verdict.basis.source == UNKNOWN or own.is_in_force or member.node_id in self._code.absent()):
+            self._limit_start(now)  # the leader may not have counted this voter's code yet
         elif has_witness:
             self._is_starting = False
         if not has_witness:
