@@ -301,6 +301,25 @@ def test_valkey_voter_takes_over_without_waiting_for_leases() -> None:
     world.until(lambda: world.leads("V"), 0.2)
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("names", ["abV", "WbV"])
+def test_replica_without_data_does_not_replace_a_server_at_offset_0(names: str) -> None:
+    """A server counts its writes only once a replica has connected, so it may have keys."""
+    world = Mixed(names)
+    world.form(names)
+    b, server = world["b"], world["V"]
+    world.done(server.entry(slots(world, "V", 1)))
+    world.done(b.entry(replica_of(world, "b", "V", seen_by="b")))
+    world.run(1.0)
+    assert b.member.roles.ask_for_pause(world.now) is not None
+    world.until(lambda: not b.member.roles.awaits_pause)
+    assert not b.member.roles.has_all_writes
+    server.crash()
+    world.until(lambda: b.member.state.nodes[server.id].failed)
+    world.run(3.0)
+    assert b.member.state.primary_of(b.id) == server.id
+
+
 # ---------------------------------------------------------------------- joining
 
 
@@ -382,8 +401,9 @@ def test_valkey_primary_reports_the_offset_at_which_it_paused() -> None:
     world.form("aVW")
     world.done(world["a"].entry(replica_of(world, "a", "V")))
     roles = world["a"].member.roles
+    world["V"].member.roles.data_plane.offset = lambda: 14  # type: ignore[method-assign]
     assert roles.ask_for_pause(world.now)
-    world.until(lambda: roles.paused_at == 0)
+    world.until(lambda: roles.paused_at == 14)
 
 
 @pytest.mark.medium

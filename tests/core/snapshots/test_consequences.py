@@ -46,7 +46,7 @@ def test_primary_whose_last_slot_has_moved_becomes_a_replica(crashes: str) -> No
     b, c = world["b"], world["c"]
     move(world, 1, None, b)
     world.run(0.1)
-    b.crash() if crashes == "before" else world.isolate("b")  # its stored state lacks the slot
+    b.crash() if crashes == "before" else world.isolate("b")
     move(world, 1, b, c)
     world.held = lambda sender, to, message: isinstance(message, Propose) and crashes == "after"
     return_by_snapshot(world, b)
@@ -56,6 +56,53 @@ def test_primary_whose_last_slot_has_moved_becomes_a_replica(crashes: str) -> No
         world.release()
         b.start()
     world.until(lambda: b.member.state.primary_of(b.id) == c.id)
+    assert b.member.heir is None
+
+
+def test_primary_stays_one_if_the_entry_that_gave_it_a_slot_was_never_committed() -> None:
+    """It may have the only copy of the keys that were migrated for that entry."""
+    world = control_plane()
+    a, b, c = world["a"], world["b"], world["c"]
+    move(world, 1, None, c)
+    a.member.transfer(b.id, world.now)
+    world.until(lambda: b.member.raft.accepts_proposals)
+    world.run(0.1)
+    world.isolate("b")
+    b.entry(SlotChange(c.id, 0, b.id, 0, ((1, 1),)))
+    world.run(0.1)
+    assert b.member.raft.log.last_index > b.member.raft.commit_index
+    b.crash()
+    return_by_snapshot(world, b)
+    world.run(1.0)
+    assert b.member.state.owner_of(1) == c.id
+    assert b.member.state.is_primary(b.id)
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True])
+def test_primary_that_imports_a_slot_stays_one(by_snapshot: bool) -> None:
+    world = control_plane()
+    b, c = world["b"], world["c"]
+    move(world, 1, None, b)
+    move(world, 2, None, c)
+    b.member.open_slots = b.member.open_slots.having(2, source=c.id)
+    if by_snapshot:
+        world.isolate("b")
+    move(world, 1, b, c)
+    if by_snapshot:
+        return_by_snapshot(world, b)
+    world.run(1.0)
+    assert b.member.state.owner_of(1) == c.id
+    assert b.member.state.is_primary(b.id)
+
+
+def test_heir_of_a_primary_with_slots_is_dropped() -> None:
+    """Release 0.19 keeps the stored heir without reading it, so it may be outdated after a rollback."""
+    world = control_plane()
+    b = world["b"]
+    move(world, 1, None, b)
+    world.run(0.1)
+    b.member.heir = world["c"].id
+    world.run(1.0)
     assert b.member.heir is None
 
 

@@ -148,6 +148,19 @@ def test_replica_takes_over_by_command(world: Processes, makes: str) -> None:
         until("the key", lambda: replica.call("GET", "key") == b"value")
 
 
+@pytest.mark.parametrize("makes", ["rvr", "vvr"])
+def test_node_without_the_keys_of_a_server_does_not_take_its_slots(world: Processes, makes: str) -> None:
+    leader, primary, replica = members = world.form(makes)
+    primary.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    agree(members)
+    replica.call("CLUSTER", "REPLICATE", primary.node_id)
+    agree(members)
+    until("a write", lambda: primary.call("SET", "key", "value") == "OK")
+    with pytest.raises(ReplyError, match="TIMEOUT"):
+        replica.call("CLUSTER", "FAILOVER")
+    assert leader.row_of(primary)[4] == ["0-16383"]
+
+
 @pytest.mark.parametrize("makes", ["vrr", "rvv"])
 def test_replica_replaces_its_failed_primary(world: Processes, makes: str) -> None:
     leader, primary, replica = members = world.form(makes)

@@ -65,13 +65,17 @@ def failure_entries(view: LeaderView, live: Set[str], node_timeout: float) -> It
 
 
 def failovers(
-    view: LeaderView, live: Set[str], heard: Mapping[str, int], known: Mapping[str, int]
+    view: LeaderView,
+    live: Set[str],
+    heard: Mapping[str, int],
+    known: Mapping[str, int],
+    servers: Set[str] = frozenset(),
 ) -> Iterable[tuple[ClusterMember, ClusterMember]]:
     """Yields (replica, primary) for each failed primary that a replica should replace.
 
     `heard` has the replication offsets that members themselves told this leader; `known` has the last known offset of
     every member. No replica takes over until all of them were heard, because the missing one may have more data.
-    PROTOCOL 10 has the other rules.
+    One of the Valkey `servers` may have keys at offset 0. PROTOCOL 10 has the other rules.
     """
     able: dict[str, list[ClusterMember]] = {
         primary_id: []
@@ -84,7 +88,8 @@ def failovers(
     for primary_id, replicas in able.items():
         if all(node.id in heard for node in replicas):
             best = max(replicas, key=lambda node: (heard[node.id], -_priority(node)), default=None)
-            if best is not None and (heard[best.id] or known.get(primary_id) == 0):
+            was_empty = known.get(primary_id) == 0 and primary_id not in servers
+            if best is not None and (heard[best.id] or was_empty):
                 yield best, view.nodes[primary_id]
 
 

@@ -290,5 +290,7 @@ class Roles:
             self._pause_if_primary(_SHORTEST_PAUSE)
 
     def on_paused(self, info: LinkInfo, offset: int) -> None:
+        if info.is_valkey and not offset:
+            return  # it may have keys: a server counts its writes only once a replica has connected
         if info.node_id == self._context.state.primary_of(self._context.node_id):
             self.paused_at = offset
