@@ -66,6 +66,8 @@ class Barriers:
         self.confirmed_reads: list[tuple[int, list[_Waiting]]] = []
         self.may_serve: Callable[[float], bool] | None = None
         """Gets the deadline of each read of the state whose index is applied. The read waits until it returns True."""
+        self.is_unfinished = False
+        """Whether a thread does work that the last applied entry has deferred. Reads of the state wait for it."""
         self.table_reads = 0
         """How many reads in `intake` are those of shared containers, which no edit of a command can change."""
         self._number = 0
@@ -123,7 +125,8 @@ class Barriers:
         for index, batch in self.confirmed_reads:
             left = []
             for read in batch:
-                if index > (commit_index if read.is_forwarded else last_applied):
+                is_early = index > (commit_index if read.is_forwarded else last_applied)
+                if is_early or (self.is_unfinished and read.is_of_state):
                     left.append(read)
                 elif self.may_serve is not None and read.is_of_state and not self.may_serve(read.deadline):
                     read.is_held = True
@@ -155,7 +158,7 @@ class Barriers:
 
     def expire(self, now: float, *, is_behind: bool = False) -> None:
         """Answers the reads whose time is over with an error. `is_behind`: this node sends none until it catches up."""
-        if not self.is_idle:
+        if not (self.is_idle or self.is_unfinished):
             self._fail_until(now, now, lambda read, is_confirmed: _late_read(read, is_confirmed or is_behind))
 
     def fail_all(self, error: Exception) -> None:
