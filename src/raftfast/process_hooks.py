@@ -6,10 +6,15 @@ node. So in a forked child it must run after those of raftfast, and at the exit 
 
 import atexit
 import os
+import sys
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
+
+IMPORTED_AT = time.time()
+"""A file of the program that has changed after this time may differ from its loaded module."""
 
 AT_EXIT: list[Callable[[], object]] = []
 IN_FORKED_CHILD: list[Callable[[], object]] = []
@@ -22,6 +27,16 @@ def register() -> None:
     # The pools register their hook when they are imported, and Python refuses that once the main thread has ended.
     # `last_calls` also relies on this order.
     import_module("concurrent.futures.thread")
+    # These hooks run in reverse order. `logging` locks itself in its own, and an import may ask it for a logger.
+    import_module("logging")
+    os.register_at_fork(before=_finish_imports)
+
+
+def _finish_imports() -> None:
+    """Waits while another thread loads a part of raftfast. A child would wait for that thread for ever."""
+    for name in list(sys.modules):
+        if name.startswith("raftfast.") and sys.modules.get(name) is not None:
+            import_module(name)
 
 
 def _call_all(hooks: list[Callable[[], object]]) -> None:

@@ -109,6 +109,42 @@ exiting._exit_code = int
     assert output_of(tmp_path, "-c", program) == ["True", "handler"]
 
 
+def test_child_can_use_a_name_that_another_thread_was_loading_at_the_fork(tmp_path: Path) -> None:
+    program = f"""
+import os, signal, sys, threading, raftfast
+
+is_loading = threading.Event()
+
+class Watch:
+    def find_spec(self, name, path, target=None):
+        if name == "raftfast.typed.containers.counters":
+            is_loading.set()
+
+sys.meta_path.insert(0, Watch())
+threading.Thread(target=lambda: raftfast.State).start()
+is_loading.wait()
+if not os.fork():
+    signal.alarm({PATIENCE:.0f})
+    print(raftfast.State.__name__, flush=True)
+    os._exit(0)
+os.wait()
+"""
+    assert output_of(tmp_path, "-c", program) == ["State"]
+
+
+def test_helper_that_is_replaced_before_the_first_typed_name_counts_as_changed(tmp_path: Path) -> None:
+    (tmp_path / "rules.py").write_text("def limit(): return 100")
+    program = """
+import pathlib, time, raftfast, rules
+
+time.sleep(0.05)  # the clock of files is coarse
+pathlib.Path("rules.py").write_text("def limit(): return 90")
+from raftfast.typed.state.source.files import File
+print(File("rules", rules.__file__, vars(rules), []).is_replaced)
+"""
+    assert output_of(tmp_path, "-c", program) == ["True"]
+
+
 def test_worker_outlasts_a_time_without_file_descriptors(tmp_path: Path) -> None:
     program = """
 import asyncio, contextlib, os, resource, raftfast

@@ -6,7 +6,6 @@ import linecache
 import logging
 import os
 import sys
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib.machinery import ModuleSpec, PathFinder
@@ -15,13 +14,12 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from raftfast.errors import describe
+from raftfast.process_hooks import IMPORTED_AT
 from raftfast.typed.values.lazy_imports import resolve
 from raftfast.typed.values.own_code import is_library
 
 from .scopes import Bindings, bindings_of
 from .syntax import Function, FunctionNode
-
-_IMPORTED_AT = time.time()
 
 _log = logging.getLogger("raftfast.node")
 
@@ -84,7 +82,7 @@ class File:
         self.body = ast.parse(text).body
 
     def _differs_from_loaded(self, text: str) -> bool:
-        if not (self.loaded and os.path.isfile(self.path) and os.stat(self.path).st_ctime > _IMPORTED_AT):
+        if not (self.loaded and os.path.isfile(self.path) and os.stat(self.path).st_ctime > IMPORTED_AT):
             return False
         codes = set(_codes_in(compile(text, self.path, "exec", dont_inherit=True)))
         values = [*self.loaded.values()]
