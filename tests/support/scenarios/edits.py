@@ -450,12 +450,12 @@ class Edits(ClientSimulation):
             node.roll_back()
         if killed:
             self.run_until(lambda: all(node.member and is_ready(node.member) for node in killed), 6 * self._timeout)
-        elif may_forget and (leader := self.leader()) is not None:
+        if may_forget and (leader := self.leader()) is not None:
             peers = leader.member.raft.leadership.peers
-            for node in self.nodes:
-                is_awaited = node.node_id in leader.member.doubt.awaited_voters
-                if is_awaited and peers[node.node_id].state is ProgressState.SNAPSHOT:
-                    self._forget(node)
+            stuck = {each for each, it in peers.items() if it.state is ProgressState.SNAPSHOT}
+            stuck.intersection_update(leader.member.doubt.awaited_voters)
+            for node in [each for each in self.nodes if each.node_id in stuck][:1]:
+                self._forget(node)
 
     def _forget(self, node: _Node) -> None:
         node.note("is forgotten")
