@@ -170,9 +170,10 @@ class Edits:
         needs_verdict = is_urgent or is_pending or has_calls or self._has_reads
         if needs_verdict and now > self._wished_at + self._config.heartbeat_interval / 2:
             self._ask(is_urgent=bool(is_urgent) and not own.is_wrong)
-        if needs_verdict or held or own.is_recording or self._stopped_until > -math.inf:
+        may_need_verdict = member.installing or (own.first and not self._code.other_commands())  # a client has no tick
+        if needs_verdict or may_need_verdict or held or own.is_recording or self._stopped_until > -math.inf:
             self._poll_later()
-        elif own.will_vouch and not (member.installing or self._code.absent()):
+        elif own.will_vouch and not self._code.absent():
             own.has_differed = False
             self._set_hooks(is_on=False)
 
