@@ -170,3 +170,21 @@ def test_constants_stay_marked_through_an_agreement(hall: Any) -> None:
     members.call(members[0], "plan", 0, 3, 0)
     members.agree()
     assert len(set(map(digest, members))) == 1
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("container", CONTAINERS)
+def test_periodic_digests_ignore_that_level_6_has_marked_no_constant(hall: Any, container: str, monkeypatch) -> None:
+    rng = random.Random(0)
+    kind = hall(container, *WAYS)
+    with monkeypatch.context() as patch:
+        patch.setattr("updated_members.LEVEL", 6)
+        members = Members(kind)
+        for key, way in enumerate(range(len(WAYS))):
+            members.call(members[0], "plan", way, key, rng.randrange(key + 1))
+        members[1].compact()
+        members[1].restart(kind)
+    members.call(members[0], "plan", 1, -1, 0)
+    assert b"constant" in members[0].snapshot()
+    for is_loose in (False, True):
+        assert len({digest(each, is_loose=is_loose, is_wished=False) for each in members}) == 1

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
+import sys
 from contextlib import nullcontext
 from typing import Any
 
@@ -59,6 +61,11 @@ OWN_SNAPSHOT = """
 
     def restore(self, pieces):
         self.notes = eval(b"".join(pieces) or "{}")
+"""
+
+COMPARED = f"""{OWN_SNAPSHOT}
+    def compared_state(self):
+        return "1", self.snapshot()
 """
 
 
@@ -317,6 +324,65 @@ async def test_edit_does_not_start_if_its_state_cannot_be_compared(release, tmp_
         assert await read(await update(made, 0, first)) == {"first": "text", "second": "text"}
 
 
+async def test_class_with_its_own_snapshot_deploys_a_rewrite_while_no_call_comes(release, tmp_path) -> None:
+    first, rewrite = release("first", COMPARED), release("rewrite", COMPARED)
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        for number in range(3):
+            assert await read(await update(made, number, rewrite)) == {"first": "text"}
+
+
+async def test_record_becomes_a_typed_dict_although_that_edits_a_command(release, tmp_path) -> None:
+    more = """
+    rows: list["Row"]
+
+    @raftfast.command
+    def add(self) -> None:
+        self.rows.append(Row(size=1, tags=[]))
+
+import dataclasses, typing
+
+%s
+    size: int
+    tags: list[str]
+"""
+    first = release("first", more % "@dataclasses.dataclass\nclass Row:")
+    second = release("first", more % "class Row(typing.TypedDict):")
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        for number in range(3):
+            node = await update(made, number, second)
+            assert number or edited(node) == ["add"]
+            await node.state.add()
+        await node.barrier()
+        assert node.state.rows == [{"size": 1, "tags": []}] * 3
+        assert not repairs(made)
+
+
+async def test_class_with_its_own_snapshot_deploys_a_new_enum_member(release, tmp_path) -> None:
+    more = f"""{COMPARED}
+    @raftfast.command
+    def mark(self, kind: "Kind") -> None:
+        self.notes["is urgent"] = str(kind is Kind.URGENT)
+
+import enum
+
+class Kind(enum.Enum):
+    URGENT = 1
+"""
+    first, wider = release("first", more), release("first", f"{more}    LATER = 2")
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        node = await update(made, 0, wider)
+        assert edited(node) == ["mark"]
+        await node.state.mark(sys.modules[wider.__module__].Kind.URGENT)
+        assert await read(node) == {"first": "text", "is urgent": "True"}
+        for number in 1, 2:
+            await update(made, number, wider)
+        await until(lambda: all(run_of(each)._code.is_agreed() and is_plain(each) for each in made.members))
+        assert not repairs(made)
+
+
 async def test_only_voter_starts_with_an_edit_that_cannot_be_compared(release, tmp_path) -> None:
     first = release("first", OWN_SNAPSHOT)
     async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
@@ -403,3 +469,44 @@ async def test_member_that_may_be_wrong_gives_no_backup(release, tmp_path, monke
         member.sessions.unconfirmed = 1, 1  # as if a call had come between the barrier and the snapshot
         with pytest.raises(Rejected, match="ask another member"):
             await node.backup()
+
+
+async def test_awaited_voter_that_was_started_with_the_edit_keeps_its_call_with_the_previous_release(
+    release, tmp_path, monkeypatch, caplog
+) -> None:
+    """The steps of "An edit waits for a voter" in the runbook."""
+    monkeypatch.setattr("raftfast.runtime.divergence.changed_code.CodeWatch._store", lambda *args: None)
+    first, upper = release("first"), release("upper")
+    async with site(tmp_path, each=lambda: {"state": first()}, settings={"node_timeout": ELECTIONS}) as made:
+        await begin(made)
+        node, old = await update(made, 0, upper), made.members[2]
+        await made.members[1].close()
+        await until(lambda: any(each.is_leader for each in (node, old)))
+        if node.is_leader:  # the next call must come in a later term
+            await node.transfer_leadership(old.node_id)
+        with pytest.MonkeyPatch.context() as patch:  # no comparison shows the difference
+            patch.setattr("raftfast.runtime.divergence.digests.Digests.take", lambda *args, **options: False)
+            await old.state.note("last", "text")
+            term = old._member().raft.current_term
+            await old.abort()
+        start = asyncio.ensure_future(made.server(1, state=upper()))
+        await until(lambda: node._member().raft.log.last_term > term)
+        call = asyncio.ensure_future(node.state.note("unanswered", "text"))
+        await until(lambda: node._member().proposals.pending.held_answers)
+
+        async def value_logged_by(kind: Any) -> str:
+            caplog.clear()
+            attempt = asyncio.ensure_future(made.server(2, state=kind()))
+            await until(lambda: "RAFTFAST_REPLAY=" in caplog.text)
+            voter = made.nodes[-1]
+            await until(lambda: voter._member().raft.log.last_index >= node._member().raft.last_applied)
+            await voter.abort()
+            await asyncio.gather(attempt, return_exceptions=True)
+            return re.findall(r"RAFTFAST_REPLAY=(\S+)", caplog.text)[-1]
+
+        await value_logged_by(upper)
+        monkeypatch.setenv("RAFTFAST_REPLAY", await value_logged_by(first))
+        assert not start.done()
+        await made.server(2, state=first())
+        assert (await read(await start))["last"] == "text"
+        await asyncio.gather(call, return_exceptions=True)

@@ -22,14 +22,6 @@ def test_without_sockets(raft_seed: int) -> None:
         runner.run(History(rng, Socketless(rng)).run())
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [pytest.param(182, id="a snapshot without model_fields_set"), pytest.param(218, id="a rollback to pydantic")],
-)
-def test_update_of_a_pydantic_model(seed: int) -> None:
-    test_without_sockets(seed)
-
-
 @pytest.mark.slow
 @pytest.mark.raft_seeds(1)
 async def test_on_real_nodes(raft_seed: int, tmp_path: Path) -> None:

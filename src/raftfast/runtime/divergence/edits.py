@@ -345,7 +345,10 @@ class Edits:
         trouble = f"this release has other code for {names} than the cluster, and their states can't be compared"
         if names and self._is_starting:
             self._start_ends_at = math.inf
-            way_out = "raise the version, or edit the command in a separate release; see docs/updating.md"
+            way_out = (
+                "raise the version, or edit the command in a separate release. A class with its own `snapshot` can "
+                "get a `compared_state` first; see docs/updating.md"
+            )
             self._later(0.0, partial(self._driver.fail, InvariantViolation(f"{trouble}: {way_out}")))
         elif names:
             member.report(f"{trouble}. Awaited reads fail until this process is updated", once="edit")

@@ -27,13 +27,14 @@ class Compared:
     def __init__(self, own: OwnState, tables: Tables) -> None:
         self._own = own
         self._tables = tables
-        self._layout: tuple[Program | None, str] = (None, "")
-        """The last result of `Plan.layout`, with its program."""
+        self._layout: tuple[object, str] = (None, "")
+        """The last result of `Plan.layout`, after its arguments."""
 
     def state(self, is_loose: bool, is_brief: bool) -> tuple[str, Iterable[bytes]] | None:
         """Returns what a digest covers, with the name of its form. `Code.compared_state` explains the arguments.
 
-        A class with its own `snapshot` is not compared during an update, in which its new attributes may differ.
+        A class with its own `snapshot` is not compared during an update that may bring new attributes, which may
+        differ. A new enum member brings none, and is an edit that can't start without a comparison.
         """
         own = self._own.state
         form = f"{DIGEST_FORM} {is_brief}"
@@ -43,21 +44,27 @@ class Compared:
                 None if self._own.is_skipped and self._own.agreed is not None else (form, Pieces([]).prepend(tables()))
             )
         agreed = own._inner.schema.agreed
-        form += " unchanged" * (own._inner.schema.level < since.CALLS)  # no command has come since an upgrade
         if agreed is None:
             return None
-        if (agreed.is_first or self._own.has_user_snapshot()) and not self._own.runs_agreed_program:
+        if agreed.is_first and not self._own.runs_agreed_program:
             return None
         if not self._own.has_user_snapshot():
+            # No command has come since an upgrade. A user's snapshot does not keep that level.
+            form += " unchanged" * (own._inner.schema.level < since.CALLS)
             schema = None
             if not all_store_fields_set(self._tables):
                 agreed = without_fields_set(agreed)
                 schema = copy.copy(own._inner.schema)
                 schema.use(agreed)
-            if self._layout[0] != agreed:
-                self._layout = agreed, own._inner.plan.layout(as_read_by(own._inner.schema.program, agreed))
+            # The update to a `TypedDict` edits each command that uses the record, and an edit needs a comparison.
+            marks_dicts = not is_brief or own._inner.schema.level < since.COMPARED_SHARING
+            if self._layout[0] != (agreed, marks_dicts):
+                read = as_read_by(own._inner.schema.program, agreed)
+                self._layout = (agreed, marks_dicts), own._inner.plan.layout(read, marks_dicts=marks_dicts)
             digest = partial(DigestCapture, is_loose=is_loose, covers_sharing=is_brief)
             return f"{form} {self._layout[1]}", self._fields(own, schema, digest).prepend(tables())
+        if _outline_of(own._inner.schema.program) != _outline_of(agreed):
+            return None
         compared = getattr(own, "compared_state", lambda: None)()
         if compared is None:
             return None
@@ -88,3 +95,8 @@ class Compared:
             yield from tables
             rest = without_details(rest)
         yield from rest
+
+
+def _outline_of(program: Program) -> object:
+    """Leaves out the types, and the names of arguments."""
+    return program.version, set(program.fields), {verb: len(each) for verb, each in program.commands.items()}
