@@ -303,3 +303,22 @@ def test_world_detects_a_broken_core(log_class: type) -> None:
     world["2"].commit_index = 0
     with pytest.raises(Broken):
         world.check()
+
+
+def test_learner_that_a_stopping_leader_holds_back_does_not_believe_that_it_keeps_up(log_class: type) -> None:
+    world = World(log_class)
+    for number in "123":
+        world.put(number, voters="12", members="123")
+    for number in "123":
+        world.boot(number)
+    world.elect("1")
+    world.pass_time(300, deliver=True)
+    leader, learner = world["1"], world["3"]
+    leader.holds_learners = True
+    long = round(2000 * leader.config.node_timeout)
+    world.pass_time(long, deliver=True)
+    assert learner.keeps_up(learner.now)
+    world.propose("1", "a")
+    world.pass_time(long, deliver=True)
+    assert learner.commit_index < leader.commit_index
+    assert not learner.keeps_up(learner.now)
