@@ -510,3 +510,33 @@ async def test_awaited_voter_that_was_started_with_the_edit_keeps_its_call_with_
         await made.server(2, state=first())
         assert (await read(await start))["last"] == "text"
         await asyncio.gather(call, return_exceptions=True)
+
+
+@pytest.mark.parametrize("asked", [0, 2], ids=["the leader", "the voter that lags"])
+async def test_forget_works_although_the_majority_needs_an_awaited_voter_that_cannot_catch_up(
+    release, tmp_path, capsys, asked
+) -> None:
+    first, rewrite = release("first"), release("rewrite")
+    async with site(tmp_path, each=lambda: {"state": first()}, settings={"node_timeout": ELECTIONS}) as made:
+        await begin(made)
+        node, lost, lagging = await update(made, 0, rewrite), *made.members[1:]
+        with pytest.MonkeyPatch.context() as patch:  # no comparison confirms the calls
+            patch.setattr("raftfast.runtime.divergence.digests.Digests.take", lambda *args, **options: False)
+            await lagging.state.note("second", "text")
+            await lagging.close()
+            await until(lambda: node.is_leader or lost.is_leader)
+            await lost.state.note("third", "text")
+            await until(lambda: "third" in node.state.notes)
+            await lost.abort()
+            await node.close()  # its last snapshot replaces the entries that the other voter lacks
+        starts = asyncio.gather(made.server(0, state=rewrite()), made.server(2, state=first()))
+        status = ""
+        async with asyncio.timeout(PATIENCE):
+            while not re.search(f"EDIT WAITS FOR (\\S+ )?{made.peers[2]}", status):
+                await asyncio.to_thread(cli.run, ["status", made.peers[0]])
+                status = " ".join(capsys.readouterr().out.split())
+        assert not any(each.status().counters.get("snapshots_installed") for each in made.nodes[-2:])
+        assert await asyncio.to_thread(cli.run, ["forget", made.peers[asked], made.peers[1]]) == 0
+        assert "may be lost" in capsys.readouterr().out
+        for each in await starts:
+            assert await read(each) == {"first": "text", "second": "text", "third": "text"}

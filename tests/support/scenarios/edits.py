@@ -353,7 +353,28 @@ class Edits(ClientSimulation):
     def _on_change(self, node: SimulatedNode, entry: Entry) -> Any:
         if isinstance(entry, (DelVoter, NodeForget)):
             self._removed.add(entry.node_id)
+        if isinstance(entry, NodeForget):
+            node.now(self._before_forget, node, entry.node_id)
         return self._change(node, entry)
+
+    def _before_forget(self, node: SimulatedNode, node_id: str) -> None:
+        """Does the first step of `Node.forget`. It costs the state of a stuck voter if the removal needs that one."""
+        if node.member is None:
+            return
+        node.member.doubt.before_forget(node_id, node.clock())
+        if node_id in self._voter_ids and (stuck := self._stuck_voters()) and not self._is_kept():
+            others = [it for it in self.nodes if it.is_up and it.node_id in self._voter_ids - stuck]
+            if 2 * len(others) <= len(self._voter_ids):
+                self.trace.note(self.timeline.now, 0, "excused", "a removal needs a voter that can't catch up")
+                self._is_excused = True
+
+    def _stuck_voters(self) -> set[str]:
+        """Returns the running voters for which `raftfast status` says that the edit waits, and that can't catch up."""
+        if (leader := self.leader()) is None:
+            return set()
+        peers = leader.member.raft.leadership.peers
+        lagging = {each for each, it in peers.items() if it.state is ProgressState.SNAPSHOT}
+        return lagging.intersection(leader.member.doubt.awaited_voters, (it.node_id for it in self.nodes if it.is_up))
 
     def _check(self, letters: str, what: str) -> None:
         if self.told.startswith(letters):
@@ -444,18 +465,19 @@ class Edits(ClientSimulation):
         self._settle()
 
     def _end_waits(self, *, may_forget: bool) -> None:
-        """Rolls back the members in doubt that get no snapshot. Forgets an awaited voter that can't catch up."""
+        """Rolls back the members in doubt that get no snapshot. Then forgets a voter, as the runbook says."""
         killed = [node for node in self.nodes if node.member and node.member.doubt.need >= Need.SNAPSHOT]
         for node in killed:
             node.roll_back()
         if killed:
             self.run_until(lambda: all(node.member and is_ready(node.member) for node in killed), 6 * self._timeout)
         if may_forget and (leader := self.leader()) is not None:
-            peers = leader.member.raft.leadership.peers
-            stuck = {each for each, it in peers.items() if it.state is ProgressState.SNAPSHOT}
-            stuck.intersection_update(leader.member.doubt.awaited_voters)
-            for node in [each for each in self.nodes if each.node_id in stuck][:1]:
-                self._forget(node)
+            stuck = self._stuck_voters()
+            gone = leader.member.raft.voters - {node.node_id for node in self.nodes}
+            if gone := gone if stuck else gone.intersection(leader.member.doubt.awaited_voters):
+                self.forget(min(gone))
+            elif stuck:
+                self._forget(next(node for node in self.nodes if node.node_id in stuck))
 
     def _forget(self, node: _Node) -> None:
         node.note("is forgotten")

@@ -55,6 +55,9 @@ _GO_ON = Module(DOUBT, 5, b"0")
 _NOTICE = 6
 """The type of the message in which a member tells the others its `Doubt.edited_until`."""
 
+_FORGETS = Module(DOUBT, 7, b"0")
+"""Tells the leader that an operator is about to forget a voter."""
+
 
 class _Request(NamedTuple):
     need: Need
@@ -90,6 +93,8 @@ class Doubt:
         """Is `CodeInForce.absent`."""
         self.awaited_voters: list[str] = []
         """The voters for lack of whose state this leader's last comparison has no verdict."""
+        self._given_up: set[tuple[str, int, int]] = set()
+        """The awaited voters whose state a snapshot may replace, each with the term and the first unconfirmed entry."""
         self.has_seen_difference: Callable[[], bool] = bool
         """Returns whether the log says that an edit has changed what a command does."""
         self.start_waits_for = ""
@@ -285,7 +290,33 @@ class Doubt:
         first = self._context.sessions.unconfirmed[0]
         if leadership is None or not 0 < first <= self._raft.log.boundary_index:
             return peers
-        return [it for it in peers if leadership.peers[it].next_index <= first or not self.may_know_better(it)]
+        return [
+            it
+            for it in peers
+            if leadership.peers[it].next_index <= first
+            or not self.may_know_better(it)
+            or (it, self._raft.current_term, first) in self._given_up
+        ]
+
+    def before_forget(self, node_id: str, now: float) -> None:
+        """Call it when an operator asks to forget a member, before anything that needs a commit."""
+        raft = self._raft
+        if node_id not in raft.voters or node_id == self._context.node_id:
+            return
+        if raft.leadership is not None:
+            self._give_up_states(raft.leadership, now)
+        elif (info := self._links.inbound.get(raft.leader_id or "")) is not None and not info.is_valkey:
+            self._links.send(info, _FORGETS, now)
+
+    def _give_up_states(self, leadership: Leadership, now: float) -> None:
+        """Lets the awaited voters that lack trimmed entries have a snapshot, if no removal can commit without them."""
+        raft = self._raft
+        live = {voter for voter in raft.voters & leadership.peers.keys() if raft.may_lead_next(voter)}
+        awaited = live.intersection(self.awaited_voters)
+        stuck = {voter for voter in awaited if leadership.peers[voter].state is ProgressState.SNAPSHOT}
+        if 2 * (1 + len(live - stuck)) <= len(raft.voters) < 2 * (1 + len(live)):
+            first = self._context.sessions.unconfirmed[0]
+            self._given_up = {(voter, raft.current_term, first) for voter in stuck}
 
     # ------------------------------------------------------------------ the leader's side
 
@@ -295,6 +326,9 @@ class Doubt:
         if message == _GO_ON:
             if peer == raft.leader_id and raft.doubt and self.need is Need.PERMISSION:
                 self.end()
+        elif message == _FORGETS:
+            if raft.leadership is not None and peer in raft.leadership.peers:
+                self._give_up_states(raft.leadership, self._context.now)
         elif message.type not in (*Need, _NOTICE) or not (message.data.isdigit() and len(message.data) < _MAX_DIGITS):
             self._context.count("messages_ignored_module")
         elif message.type == _NOTICE:
