@@ -98,3 +98,11 @@ def test_code_of_a_voter_is_unknown_once_its_link_has_ended(link: int, wanted: s
     leader.note("b", Basis(0, False, "new"), 1)
     leader.note("c", Basis(0, True, "old"), link)
     assert leader.wanted_source(vote("x", 0), 0.0) == wanted
+
+
+@pytest.mark.parametrize(("expected", "named"), [("", ["b", "c"]), ("b", ["c"]), ("bc", [])])
+def test_voter_whose_vote_is_on_its_way_is_not_named_to_the_operator(expected: str, named: list[str]) -> None:
+    leader = referee()
+    assert leader.verdict({"a": vote("x", 5)}, max, set(expected)) is None
+    assert leader._member.doubt.awaited_voters == named
+    assert leader.verdict({"a": vote("x", 5), "b": vote("x", 5)}, max, {"c"}) is None

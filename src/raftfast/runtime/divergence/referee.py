@@ -86,17 +86,21 @@ class Referee:
         node = member.state.nodes.get(voter)
         return node is not None and node.failed and voter != member.node_id and not member.raft.may_lead_next(voter)
 
-    def verdict(self, votes: Mapping[str, Digest], majority: Majority) -> Digest | None:
-        """Does `verdict_among`. An unconfirmed state counts only if no other voter may have answered a later call."""
+    def verdict(self, votes: Mapping[str, Digest], majority: Majority, expected: Collection[str] = ()) -> Digest | None:
+        """Does `verdict_among`. An unconfirmed state counts only if no other voter may have answered a later call.
+
+        The votes of the `expected` voters are on their way, so an operator is not told that they are missing.
+        """
         member = self._member
         best = verdict_among(votes, len(member.raft.voters), majority)
         missing = sorted(member.raft.voters - votes.keys())
         if all(vote.basis.first for vote in votes.values()):
             first = max(vote.basis.first for vote in votes.values())
-            member.doubt.awaited_voters = [each for each in missing if member.doubt.may_have_answered(each, first)]
+            awaited = [each for each in missing if member.doubt.may_have_answered(each, first)]
         else:
-            member.doubt.awaited_voters = []
-        return None if member.doubt.awaited_voters else best
+            awaited = []
+        member.doubt.awaited_voters = [each for each in awaited if each not in expected]
+        return None if awaited else best
 
     def wanted_source(self, verdict: Digest, now: float) -> str:
         """Returns the source of most voters. If the code in force has no voter left, that of the verdict will do.
