@@ -7,9 +7,10 @@ run until a condition holds.
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from functools import partial
 from random import Random
 from types import TracebackType
-from typing import NoReturn
+from typing import NoReturn, cast
 
 from raftfast.config import Config
 from raftfast.core.consensus import Standing
@@ -19,6 +20,7 @@ from raftfast.core.metadata.state import ClusterState
 from raftfast.runtime.ready import is_ready
 from raftfast.statemachine import StateMachine
 from raftfast.typed.edits.command_code import check_deterministic
+from raftfast.typed.machine.router import Router
 from raftfast.typed.state.state import State
 
 from .checks import catching_up
@@ -32,6 +34,7 @@ from .faults.rolling_update import RollingUpdate
 from .machine import Registers
 from .user_state import second_process
 from .user_state.comparison import MachineFault
+from .user_state.queued_state import QueuedState, draw_move, of_own_state
 from .user_state.random_commands import commands_of
 from .user_state.watched_machine import WatchedMachine
 from .world.network import End, Network
@@ -93,6 +96,8 @@ class Simulation:
       warning says so, and only this check is left out.
     - A snapshot that is read later still has the state of the moment at which it was taken. A state restored from it,
       in pieces of any size, is the same. `restore(())` gives the initial state.
+    - No command changes a typed state and then raises. The commands of an atomic state are also made to fail at
+      random points. Each job of an `Outbox` reaches its queue once.
     - None of the three methods of a `StateMachine` raises.
 
     `nodes` is the list of all `SimulatedNode` objects. Times are virtual seconds.
@@ -119,8 +124,10 @@ class Simulation:
         """Raises ValueError if only one of `state_machine` and `command` is given, or a single node has no machine."""
         if isinstance(state, State):
             raise TypeError(f"each node needs a state of its own: pass the class, state={type(state).__name__}")
+        has_outbox = False
         if state is not None:
-            check_deterministic(state())
+            check_deterministic(first := state())
+            has_outbox = bool(first._inner.plan.outboxes)
         self._update: RollingUpdate | None = None
         if state is not None and updated_from is not None:
             self._update = RollingUpdate(self, updated_from, state)
@@ -129,6 +136,11 @@ class Simulation:
         elif state is not None:
             state_machine = state
             command = command or commands_of(state)
+            if has_outbox:
+                state_machine = partial(QueuedState, state)
+                digest = digest and partial(of_own_state, digest)
+        if has_outbox and command is not None:
+            command = partial(self._command_or_move, command)
         if state_machine is None:
             if command is not None:
                 raise ValueError("`command` needs a state machine, but there is no state machine")
@@ -168,6 +180,13 @@ class Simulation:
             self.padding = min(20 * self.config.snapshot_piece_bytes, 50_000)
         for _ in range(nodes):
             self._new_node().start()
+
+    def _command_or_move(self, command: Callable[[Random], bytes], rng: Random) -> bytes:
+        """Lets any node move jobs now and then, as a leader does that may have been deposed."""
+        machines = [node.machine.inner for node in self.nodes if node.is_up and node.machine]
+        if machines and rng.random() < 0.3 and (move := draw_move(cast(Router, rng.choice(machines)), rng)):
+            return move
+        return command(rng)
 
     # ------------------------------------------------------------------ called by nodes
 

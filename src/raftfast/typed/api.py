@@ -16,6 +16,8 @@ from .containers.leases import begin_block, end_block
 from .containers.locks import Lease, Lock, singleton
 from .containers.names import stored_name
 from .containers.open_blocks import OpenBlocks, ending_block
+from .containers.outbox import Outbox
+from .containers.outbox_moves import waiting_jobs
 from .containers.queues import queues
 from .containers.queues.queues import FailedJob, Job, SharedQueue
 from .containers.sets import SharedSet
@@ -49,6 +51,7 @@ __all__ = [
     "Lock",
     "NodeCalls",
     "OpenBlocks",
+    "Outbox",
     "Programs",
     "SharedCounter",
     "SharedDict",
@@ -81,5 +84,6 @@ __all__ = [
     "singleton",
     "store_as",
     "stored_name",
+    "waiting_jobs",
     "wrong_lease",
 ]

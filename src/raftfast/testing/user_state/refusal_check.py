@@ -1,4 +1,4 @@
-"""Finds a command that raises a declared error after it has changed the state. Its caller takes that for a refusal."""
+"""Finds a command that raises after it has changed the state. Its caller takes that for a refusal."""
 
 from collections.abc import Callable
 
@@ -17,14 +17,19 @@ class RefusalCheck:
         self._before: bytes | None = None
         self._level = 0
 
-    def begin(self, state: State, verb: str) -> None:
+    def begin(self, state: State) -> None:
         """Call it before a command of the state."""
         self._debt = max(0, self._debt - _BYTES_PER_COMMAND)
         self._level = state._inner.schema.level
         self._before = None
-        if getattr(type(state), verb).errors.kinds and not (self._debt or state._inner.is_new):
+        if not (self._debt or state._inner.is_new):
             self._before = self._state_of()
             self._debt = len(self._before)
+
+    @property
+    def is_watching(self) -> bool:
+        """Whether it has the state from before that command."""
+        return self._before is not None
 
     def has_changed(self, state: State) -> bool:
         """Returns whether that command is known to have changed the state.

@@ -11,7 +11,7 @@ from raftfast.runtime.command_context import detached_context
 from raftfast.runtime.divergence.digests import hash_of
 from raftfast.runtime.divergence.interfaces import CodeInForce
 from raftfast.runtime.tasks import start_task
-from raftfast.typed.containers.tables.tables import Write
+from raftfast.typed.containers.tables.tables import Tables, Write
 from raftfast.typed.machine.program_tables import CODE
 from raftfast.typed.machine.router import OWN, Router
 from raftfast.typed.state.own_errors import MARK
@@ -19,6 +19,12 @@ from raftfast.typed.state.state import State
 
 _SOURCE, _SWITCH, _DIFFERENCE, _ABSENT = "source", "switch", "difference", "absent"
 """The keys. A switch writes the first two."""
+
+
+def source_in_force(tables: Tables) -> Any:
+    """Returns the parsed `text` of the `CodeTable` that is in force, or None."""
+    row = tables.table(CODE).get(_SOURCE)
+    return None if row is None else json.loads(row.text)
 
 
 class CodeTable(CodeInForce):

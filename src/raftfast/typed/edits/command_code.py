@@ -12,13 +12,14 @@ from typing import Any, NamedTuple
 from raftfast.runtime.divergence.digests import hash_of
 from raftfast.runtime.divergence.interfaces import Code, CodeChange
 from raftfast.statemachine import StateMachine
+from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.machine.router import OWN, Router
 from raftfast.typed.state.enum_orders import enum_orders, reordered
 from raftfast.typed.state.lost_attributes import is_reset
 from raftfast.typed.state.source import BODY, Files, Parts, Reach, Search, differing, digest_of, modules_of, recipes_of
 from raftfast.typed.state.state import Command, State
 
-from .code_in_force import CodeTable
+from .code_in_force import CodeTable, source_in_force
 from .spare import spare_maker
 
 _Keys = Callable[[], Sequence[bytes]]
@@ -132,10 +133,12 @@ def _read(state: State) -> _Commands:
 def _reached(state: State, commands: Mapping[str, Any]) -> tuple[Files, Reach]:
     """Reads the program until that runs no lazy import, so that the result is the same whichever had run before."""
     methods = [method for each in commands.values() for method in each.sources.values()]
+    plan = state._inner.plan
+    fields = plan.hints.keys() - plan.outboxes.keys()  # an `Outbox` gets a digest, which shows who uses it
     has_warned = False
     while True:
         files = Files(type(state), methods, has_warned=has_warned)
-        reach = Reach(files, [each.function for each in methods], commands, state._inner.plan.hints)
+        reach = Reach(files, [each.function for each in methods], commands, fields)
         if not files.is_outdated:
             return files, reach
         reach.close()
@@ -162,6 +165,19 @@ def check_deterministic(state: State) -> None:
 def _at_version[T](methods: Mapping[str, T], version: int) -> T:
     later = [int(each) for each in methods if each and int(each) > version]
     return methods[str(min(later)) if later else ""]
+
+
+def users_of(state: State, member: str, version: int) -> set[str]:
+    """Returns the commands that may use a member of the state's class while the cluster has this version."""
+    found = _commands_of(state)
+    return {name for name, each in found.methods.items() if member in found.parts.of(_at_version(each, version).source)}
+
+
+def users_in_force(tables: Tables, member: str, version: int) -> set[str]:
+    """Does that for the code in force."""
+    _, records, rows = source_in_force(tables) or (0, {}, ())
+    parts = Parts(rows)
+    return {name for name, each in records.items() if member in parts.of(int(_at_version(each, version)[_SOURCE], 16))}
 
 
 class CommandCode(Code):

@@ -7,11 +7,13 @@ import logging
 import os
 import sys
 from collections.abc import Callable, Iterable
+from typing import cast
 
 from raftfast.core.calls.cost import SLOW_COMMAND
 from raftfast.errors import CarriedError, ConfigError, InvariantViolation, ProgramMismatch
 from raftfast.runtime.collector_times import was_collecting
 from raftfast.statemachine import LeveledMachine, Replacement
+from raftfast.typed.containers import outbox_moves
 from raftfast.typed.containers.reserve import may_use_reserve
 from raftfast.typed.containers.tables import conditions, table_set
 from raftfast.typed.containers.tables.job_tables import JobTables
@@ -47,6 +49,8 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         """Is called when the table CODE or the agreed program may have changed."""
         self.code_writes: Callable[[], list[Write]] = list
         """Returns what an agreement at this level writes to that table."""
+        self.on_failure: Callable[[str, BaseException], None] = lambda verb, error: None
+        """Is called when a command of the user's own state has raised an error that is not its answer."""
         self.tables = JobTables()
         self.tables.announce = lambda: self.announce()  # the node sets it later
         self.cluster_level = lambda: 1
@@ -54,7 +58,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         self.compared = Compared(self.own_state, self.tables)
         self._snapshots = TypedSnapshots(self.own_state, self.tables)
         if own is not None:
-            self._listen()
+            self._listen(own)
         try:
             skipped = frozenset(map(int, os.environ.get(SKIP, "").replace(",", " ").split()))
         except ValueError:
@@ -94,19 +98,26 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         self.own_state.prepare(self.own)
         return self.own.apply(index, command[len(OWN) :])
 
-    def _on_attribute_error(self, command: bytes, error: AttributeError) -> None:
+    def _on_error(self, command: bytes, error: Exception) -> None:
         """Stops the node if the command needs a deleted field. Others, or an earlier run, have applied all of it."""
         own = self.own
-        if own is not None and error.obj is own and error.name in own._inner.schema.deleted_fields:
-            raise ProgramMismatch(
-                f"{own._inner.plan.name}.{state_command(command)} uses the field {error.name}, which this release has "
-                "deleted: start the release that has it; see docs/updating.md"
-            ) from error
+        if own is None or isinstance(error, InvariantViolation):
+            return
+        if isinstance(error, AttributeError) and error.name in own._inner.schema.deleted_fields:
+            owner = error.obj  # that of an atomic command is its stand-in
+            if isinstance(owner, State) and owner._inner is own._inner:
+                raise ProgramMismatch(
+                    f"{own._inner.plan.name}.{state_command(command)} uses the field {error.name}, which this release "
+                    "has deleted: start the release that has it; see docs/updating.md"
+                ) from error
+        if (verb := state_command(command)) is not None:
+            self.on_failure(verb, error)
 
-    def _on_fatal(self, index: int) -> None:
+    def _on_fatal(self, index: int, command: bytes) -> None:
         """Is called while one of `LOCAL_ERRORS` is handled. Raises CarriedError if that is the command's result."""
         error = sys.exception()
         if error is not None and self.own is not None and is_result(error, self.own):
+            self._on_error(command, cast(OSError, error))
             raise CarriedError(error)
         way = f"if it stops every member at each start, start all of them with {SKIP}={index}"
         _log.critical("command %d can't be applied; %s", index, way)
@@ -123,21 +134,28 @@ class Router(dispatch.Dispatcher, LeveledMachine):
         if arguments_at := command.find(b" ", len(TABLES)) + 1:
             self._report_slow(command[:arguments_at], seconds)
 
-    def _listen(self) -> None:
+    def _listen(self, own: State) -> None:
         def on_change() -> None:
             self.own_state.agree()
             self.on_code()
 
+        def on_move() -> None:
+            self.own_state.convert()
+            outbox_moves.drop_moved(own, self.tables)
+
         self.tables.listen(PROGRAM, on_change)
         self.tables.listen(CODE, on_change)
+        if own._inner.plan.outboxes:
+            self.tables.listen(outbox_moves.TABLE, on_move)
 
     def in_child(self) -> None:
         """Prepares the copy of a forked child for a restore. The parent may have been in the middle of a command."""
         self.tables.in_child()
         if self.own is not None:
-            self._listen()
+            self._listen(self.own)
         for state in (self.tables,) if self.own is None else (self.tables, self.own):
             state._inner.applying = 0
+            state._inner.work = None
 
     def makes_room(self, command: bytes) -> bool:
         """Returns whether the command may use the disk's reserve, according to the state it belongs to."""

@@ -65,14 +65,17 @@ class StateInternals(dispatch.Executor):
         "adapt",
         "assignments",
         "calls",
+        "is_special",
         "kept_rows",
         "made_with",
+        "on_job",
         "on_plan",
         "plan",
         "refusals",
         "stand_in",
         "submit_command",
         "submit_commands",
+        "work",
         "writable",
     )
 
@@ -83,6 +86,12 @@ class StateInternals(dispatch.Executor):
         self.plan = plan
         self.on_plan: Callable[[], None] | None = None
         """Is called when the cluster has made the state use another plan."""
+        self.on_job: Callable[[], object] = bool
+        """Is called when a command adds a job to an `Outbox`."""
+        self.work: Any = None
+        """The `Work` of atomic commands, from the first one after a restore or an agreement."""
+        self.is_special = bool(plan.outboxes)
+        """False if the state has no `Outbox`, and has never had a `work`. An assignment then needs no test for those."""
         self.made_with = made_with
         self.assignments = Assignments(plan)
         self.kept_rows = KeptRows(plan, self.schema)
@@ -102,7 +111,8 @@ class StateInternals(dispatch.Executor):
         """The functions that a caller gets as attributes of the state, by command name."""
 
     def follow_schema(self) -> None:
-        """Takes over the plan that the schema has chosen for the agreed program."""
+        """Takes over the plan that the schema has chosen for the agreed program. The fields may be new ones."""
+        self.work = None
         if self.plan is not self.schema.plan:
             self.plan = self.schema.plan
             self.assignments = Assignments(self.plan)

@@ -5,6 +5,7 @@ before, and among the newest items. Only if it is in none of those places, each 
 """
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -49,18 +50,13 @@ class Sharing:
                 return keys
             self._search(found, other, fields[other], live, own)
         pairs = found.shared.copy()
-        for path, value in _beside_the_text(found):
-            parts = classes.reachable(value, self._attributes_of if level >= since.WHOLE_DETAILS else None)
+        attributes = partial(kept_attributes, self._plan)
+        for path, value in beside_the_text(found):
+            parts = classes.reachable(value, attributes if level >= since.WHOLE_DETAILS else None)
             places = filter(None, map(found.first.get, map(id, parts)))
             pairs += ((place, place) for place in places if place[0] != path[0])
         shared = _found_in(pairs, live)
         return [key for key in keys if key in shared]
-
-    def _attributes_of(self, part: Any) -> Iterable[Any]:
-        """Returns the values of the attributes that a snapshot keeps."""
-        if (record := self._plan.classes.record_of(type(part))) is not None:
-            return attributes_of(record, part).values()
-        return () if base_of(part) in (None, type(part)) else attributes_of_subclass(part).values()
 
     def _names(self, name: str, kind: type) -> bool:
         if name not in self._kinds:
@@ -106,6 +102,13 @@ class Sharing:
             places.update(zip(map(id, items.values() if type(items) is dict else items), _steps_of(items), strict=True))
 
 
+def kept_attributes(plan: Plan, part: Any) -> Iterable[Any]:
+    """Returns the values of the attributes that a snapshot keeps."""
+    if (record := plan.classes.record_of(type(part))) is not None:
+        return attributes_of(record, part).values()
+    return () if base_of(part) in (None, type(part)) else attributes_of_subclass(part).values()
+
+
 def _steps_of(field: Any) -> Any:
     return field if type(field) is dict else range(len(field))
 
@@ -120,7 +123,7 @@ def _found_in(pairs: list[tuple[Path, Path]], live: dict[Any, Any]) -> set[Any]:
     return {key for at, key in enumerate(live) if at in owners}
 
 
-def _beside_the_text(found: walk.Walk) -> Iterator[tuple[Path, Any]]:
+def beside_the_text(found: walk.Walk) -> Iterator[tuple[Path, Any]]:
     """Yields the values whose parts a walk has not looked at, each with its path."""
     yield from ((path, value) for path, _, value in found.odd)
     yield from ((path, list(container)) for path, _, container in found.keyed)

@@ -30,7 +30,7 @@ def name_of(program: Program) -> str:
     """
     commands = {verb: _without_defaults(arguments) for verb, arguments in program.commands.items()}
     text = json.dumps([_without_defaults(program.fields), commands, program.earlier], sort_keys=True)
-    return f"v{program.version}-{digest_of(text)[:6]}"
+    return f"v{program.version}-{digest_of(text + ' atomic' * program.is_atomic)[:6]}"
 
 
 def _without_defaults(tree: Tree) -> Tree:

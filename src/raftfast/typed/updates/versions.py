@@ -26,6 +26,7 @@ from raftfast.typed.state.mixed_calls import CallEncoder, known_by_all
 from raftfast.typed.state.program import Program, common, is_same, with_recorded_defaults
 from raftfast.typed.state.state import State
 from raftfast.typed.values.encoding import Lacking
+from raftfast.version import since
 
 from .agreement_delay import AgreementDelay
 from .client_programs import ClientPrograms, digest_of
@@ -42,8 +43,8 @@ def _lacks(place: str, what: str) -> Rejected:
 
 
 def _is_recorded(program: Program, agreed: Program) -> bool:
-    """Returns whether a member with this program has nothing to record."""
-    return agreed.without_names() == with_recorded_defaults(program, agreed)
+    """Returns whether a member with this program has nothing to record, except whether it is atomic."""
+    return agreed.without_names() == with_recorded_defaults(program, agreed)._replace(is_atomic=agreed.is_atomic)
 
 
 class Versions:
@@ -55,8 +56,13 @@ class Versions:
         facts: NodeFacts,
         state: State,
         code_writes: Callable[[], list[Write]] = list,
+        check_deploy: Callable[[], object] = bool,
     ) -> None:
-        """Starts publishing the program of `state`. `code_writes` is that of its `Router`."""
+        """Starts publishing the program of `state`. `code_writes` is that of its `Router`.
+
+        `check_deploy` is called once before that, and may refuse the start with InvariantViolation.
+        """
+        self._check_deploy = check_deploy
         self._code_writes = code_writes
         self._tables = tables
         self._facts = facts
@@ -77,6 +83,10 @@ class Versions:
         self._names: dict[str, str | None] = {}
         """The names of the programs by member id, and that of the agreed one. Emptied if one has changed."""
         self._logged: Programs | None = None
+        self._has_checked = False
+        """Whether `_check_deploy` has passed. Later it must not stop the node, because all members would stop."""
+        self._has_warned = False
+        """Whether the log has said that commands are not atomic yet."""
         tables.listen(VERSIONS, self._changed, facts.closing)
         tables.listen(PROGRAM, self._changed, facts.closing)
         self._state.on_plan = self._describe_own
@@ -112,6 +122,7 @@ class Versions:
     def _changed(self) -> None:
         self._encoder = None
         self._names = {}
+        self._atomic_members = set[str]()
         self._state.adapt = self.encode
 
     # ------------------------------------------------------------------ calls
@@ -227,17 +238,33 @@ class Versions:
         for key in {AGREED, *nodes} - names.keys():
             program = self._schema.agreed if key == AGREED else self._published(key)
             names[key] = None if program is None else name_of(program)
+            if program is not None and program.is_atomic:
+                self._atomic_members.add(key)
         names[self._facts.node_id] = self._name
         stateless = self._stateless()
         names = names | dict.fromkeys(stateless)  # a member that has gone back is still in the table
         members = {node.place or node.id: name for node in nodes.values() if (name := names[node.id])}
         programs = Programs(self._name, names[AGREED], dict(sorted(members.items())))
-        if not stateless and (programs.agreed is None or set(members.values()) <= {programs.agreed}):
-            return programs
+        is_settled = not stateless and (programs.agreed is None or set(members.values()) <= {programs.agreed})
+        waits_for = "" if is_settled else self._waits_for(programs)
+        if self._is_atomic_due():
+            waits_for = waits_for or ("the members to run this program" if is_settled else "")
+            waits_for = waits_for and f"{waits_for}; commands are not atomic until then"
+        return programs._replace(waits_for=waits_for)
+
+    def _waits_for(self, programs: Programs) -> str:
         if not self._runs_one_program(programs):
-            return programs._replace(waits_for="all members to run the same program")
-        clients = "clients that run another program" if self._clients.are_delaying else ""
-        return programs._replace(waits_for=self._delay.waits_for() or clients)
+            return "all members to run the same program"
+        if self._is_atomic_due() and self._facts.next_level < since.ATOMIC:
+            return f"level {since.ATOMIC}, which needs all nodes to be upgraded and not pinned by max_level"
+        return self._delay.waits_for() or ("clients that run another program" if self._clients.are_delaying else "")
+
+    def _is_atomic_due(self) -> bool:
+        """Returns whether this node or a member has an atomic class, although commands are not atomic."""
+        agreed = self._schema.agreed
+        if agreed is None or agreed.is_atomic:
+            return False
+        return self._own.is_atomic or not self._atomic_members.isdisjoint(self._facts.members)
 
     def _runs_one_program(self, programs: Programs) -> bool:
         names = list(programs.members.values())
@@ -247,6 +274,13 @@ class Versions:
         programs = self.programs()
         log_changes(self._logged, programs)
         self._logged = programs
+        name = self._state.plan.name
+        if self._own.is_atomic and self._is_atomic_due() and programs.waits_for and not self._has_warned:
+            self._has_warned = True
+            _log.warning("%s is not atomic yet: the agreement waits for %s", name, programs.waits_for)
+        elif self._has_warned and self._schema.is_atomic:
+            self._has_warned = False
+            _log.info("the commands of %s are atomic from now on", name)
 
     # ------------------------------------------------------------------ publishing
 
@@ -276,6 +310,9 @@ class Versions:
         Raises InvariantViolation if a program with commands adds a field that stored records can't get, or if a
         member's program lacks one that they have.
         """
+        if not (self._has_checked or self._facts.is_client):
+            self._check_deploy()
+            self._has_checked = True
         if self._schema.agreed is not None and not self._is_done():
             try:
                 self._schema.check_additions(self._schema.agreed)
@@ -303,7 +340,7 @@ class Versions:
 
     def _is_done(self) -> bool:
         agreed = self._schema.agreed
-        is_agreed = agreed is not None and _is_recorded(self._own, agreed)
+        is_agreed = agreed is not None and _is_recorded(self._own, agreed) and agreed.is_atomic == self._own.is_atomic
         is_listed = (self._is_alone or self._is_written) and self._delay.is_listed
         return is_agreed and is_listed and self._renamed() is None
 
@@ -325,6 +362,8 @@ class Versions:
         if not self._runs_one_program(programs):
             listed = ", ".join(f"{member} runs {name}" for member, name in programs.members.items())
             raise Rejected(f"not all members run the same program: {listed}")
+        if self._is_atomic_due() and self._facts.next_level < since.ATOMIC:
+            raise Rejected(f"the agreement waits for {programs.waits_for}")
         if programs.agreed not in (None, self._name):
             raise Rejected("a member has changed its program meanwhile: try again")
         return self._name
@@ -369,13 +408,16 @@ class Versions:
         """Returns the program to record, or None if the agreed one stays."""
         agreed = self._schema.agreed
         others = list(self._others())
+        is_alike = all(other.is_atomic == self._own.is_atomic for _, other in others)
+        own = self._schema.program
+        own = own._replace(is_atomic=own.is_atomic and is_alike and self._facts.next_level >= since.ATOMIC)
         if agreed is None:
-            return reduce(common, (other for _, other in others), self._schema.program)  # what all members have
+            return reduce(common, (other for _, other in others), own)  # what all members have
         if len(others) < len(self._facts.members) - 1:
             return None
-        if not all(is_same(self._own, other) for _, other in others):
+        if not (is_alike and all(is_same(self._own, other) for _, other in others)):
             return None
-        program = with_recorded_defaults(self._schema.program, agreed)
+        program = with_recorded_defaults(own, agreed)
         is_renamed = is_same(program, agreed)
         if is_renamed and any(_is_recorded(each, agreed) and not _is_recorded(each, program) for _, each in others):
             return None  # that member has other names or another order, and would record its own program again

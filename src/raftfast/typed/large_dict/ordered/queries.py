@@ -70,7 +70,7 @@ class Index[K = Any, V = Any]:  # without the defaults, mypy refuses an index th
     ) -> list[K]:
         """Returns up to `limit` keys in order, or all for None, after skipping `offset`. It decodes no value."""
         within = self._range(equal, gt, gte, lt, lte, prefix)
-        return read(vars(self._state), self._field, Keys, within, bool(reverse), *_window(offset, limit)).keys()
+        return read(self._state, self._field, Keys, within, bool(reverse), *_window(offset, limit)).keys()
 
     def items(
         self,
@@ -86,7 +86,7 @@ class Index[K = Any, V = Any]:  # without the defaults, mypy refuses an index th
     ) -> list[tuple[K, V]]:
         """Returns what `keys` returns, each key with its value. That is live in a command, and a copy elsewhere."""
         within = self._range(equal, gt, gte, lt, lte, prefix)
-        return read(vars(self._state), self._field, Items, within, bool(reverse), *_window(offset, limit)).items()
+        return read(self._state, self._field, Items, within, bool(reverse), *_window(offset, limit)).items()
 
     def page(
         self,
@@ -111,7 +111,7 @@ class Index[K = Any, V = Any]:  # without the defaults, mypy refuses an index th
         query = packed(" ".join([self._field, *self._by])) + b"\0%d%b\0" % (reverse, within.fixed)
         if after is not None and after != "":
             within.go_past(entry_in(after, query, within.fixed), reverse)
-        found = read(vars(self._state), self._field, Items, within, reverse, 0, _at_least(1, "limit", limit))
+        found = read(self._state, self._field, Items, within, reverse, 0, _at_least(1, "limit", limit))
         return found.items(), cursor_for(found.last, query) if found.last else None
 
     def count(
@@ -119,13 +119,13 @@ class Index[K = Any, V = Any]:  # without the defaults, mypy refuses an index th
     ) -> int:
         """Returns the number of rows in a range. It visits none of them."""
         within = self._range(equal, gt, gte, lt, lte, prefix)
-        return read(vars(self._state), self._field, _count, within)
+        return read(self._state, self._field, _count, within)
 
     def rank(self, key: K, /, *equal: Any) -> int:
         """Returns how many rows with these first fields come before a key. Raises KeyError if it is none of them."""
         order = self._order()
         fixed = Range(order, equal).fixed if equal else b""
-        return read(vars(self._state), self._field, _rank, key, order.number, fixed)
+        return read(self._state, self._field, _rank, key, order.number, fixed)
 
     def _order(self) -> Order:
         """Each query begins with this. It reads the field as other code does, so it waits for a current copy."""

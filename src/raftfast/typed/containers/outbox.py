@@ -1,0 +1,109 @@
+"""The public class `Outbox`. A job rests in a field of the state, until `outbox_moves` has taken it to its queue.
+
+A command must not write to the tables itself: a client without `state` skips it, and members may run other code.
+"""
+
+from types import GenericAlias
+from typing import Any, Never, Self, TypeForm
+
+from raftfast.durations import Duration, checked_seconds
+from raftfast.typed.large_dict.mapping import LargeDict
+from raftfast.typed.state.atomic.work import work_of
+from raftfast.typed.state.job_field import JobField
+
+from .job_puts import checked_key
+from .names import stored_name
+from .texts import Values, values_of
+
+MAX_CHARACTERS = 1_000_000
+"""The size of a job, and of one move. A job that is too large for a command would hold back all later ones."""
+
+JOBS_PER_COMMAND = 1 << 20
+"""The key of a job is this multiple of the number of its command, plus the number of that command's earlier jobs."""
+
+
+class Outbox[T](JobField):
+    """Lets the commands of a `State` add jobs to a queue, as one of their changes::
+
+        class Shop(raftfast.State, atomic=True):
+            payments = raftfast.Outbox("payments", int)  # feeds node.queue("payments", int)
+
+            @raftfast.command
+            def checkout(self, number: int) -> None:
+                self.payments.put(number)
+
+    The leader moves each job to the queue once and in order, shortly after the command. `barrier` does not wait for
+    that. If the jobs fall behind, the calls of all commands wait.
+
+    It is a field, so keep the name of the attribute. docs/updating.md says how a release adds or removes one.
+    """
+
+    _state: Any = None
+
+    def __init__(self, name: str, kind: TypeForm[T]) -> None:
+        """Takes the arguments of `Node.queue`."""
+        self.queue = stored_name(name)
+        self._kind = kind
+        self._values: Values | None = None
+        self.hint = LargeDict[int, GenericAlias(tuple, (kind, float, str | None))]  # type: ignore[misc]
+
+    def __repr__(self) -> str:
+        return f"Outbox({self.queue!r})"
+
+    @property
+    def values(self) -> Values:
+        """Writes the items as the queue has them. It is made late, because their hints may name later classes."""
+        if self._values is None:
+            self._values = values_of(self._kind)
+        return self._values
+
+    def __get__(self, state: object, owner: object = None) -> Self:
+        if state is None:
+            return self
+        bound = object.__new__(type(self))
+        bound.queue, bound.field, bound._values, bound._state = self.queue, self.field, self.values, state
+        return bound
+
+    def __set__(self, state: object, value: Never) -> None:
+        raise AttributeError(f"{type(state).__name__}.{self.field} is an Outbox, and can't be assigned: use put()")
+
+    def _jobs(self) -> LargeDict[int, tuple[T, float, str | None]]:
+        if self._state is None:
+            raise TypeError(f"{self!r} must stand in the class of a State, and be used as in self.jobs.put(item)")
+        inner = self._state._inner
+        is_real = self._state is inner.state
+        return vars(inner.state)[self.field] if is_real else work_of(inner.state).value_of(self.field)  # type: ignore[no-any-return]
+
+    def put(self, item: T, *, delay: Duration = 0.0, key: str | None = None) -> None:
+        """Adds a job. Only a command may call it. Raises TypeError or ValueError for a wrong argument.
+
+        The arguments work as in `SharedQueue.put`. The delay begins, and the key is compared, when the job reaches the
+        queue. So the job has no id yet. Its text and its key may have a million characters together.
+        """
+        jobs = self._jobs()
+        inner = self._state._inner
+        if not jobs._pages.is_open():
+            raise TypeError(f"only a command can add a job to an Outbox: use node.queue({self.queue!r}, ...).put()")
+        agreed = inner.schema.agreed
+        if agreed is not None and self.field not in agreed.fields:  # the agreement would discard the job
+            raise RuntimeError(
+                f"{inner.plan.name}.{self.field} can't take a job until the cluster has agreed on this program; see "
+                "docs/updating.md"
+            )
+        values = self.values
+        text = values.write(item)
+        if type(delay) is not float or delay:
+            delay = checked_seconds("delay", delay, allow_zero=True)
+        if len(text) + (0 if key is None else len(checked_key(key))) > MAX_CHARACTERS:
+            raise ValueError(f"a job of an Outbox may have at most {MAX_CHARACTERS:,} characters: pass a key to its data")
+        number = inner.index * JOBS_PER_COMMAND
+        if number in jobs:
+            number = next(reversed(jobs)) + 1
+            if inner.index and number % JOBS_PER_COMMAND == 0:  # a test without a node numbers no commands
+                raise ValueError(f"a command may add at most {JOBS_PER_COMMAND:,} jobs to an Outbox")
+        jobs[number] = item if type(item) is int or type(item) is str else values.read(text), delay, key
+        inner.on_job()
+
+    def pending(self) -> list[tuple[T, float, str | None]]:
+        """Returns the item, the delay and the key of each job that is not in the queue yet. Without a node, all."""
+        return list(self._jobs().values())
