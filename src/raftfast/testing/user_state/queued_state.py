@@ -40,7 +40,14 @@ class QueuedState(Router):
         if self.agreed is None:
             program = cast(State, self.own)._inner.schema.program
             self.apply(index, TABLES + Tables.write.encode(PROGRAM, {}, {AGREED: program.text()}, 0.0))
-        return command if command.startswith(MOVE) else OWN + command
+        return _with_prefix(command)
+
+    def makes_room(self, command: bytes) -> bool:
+        return super().makes_room(_with_prefix(command))
+
+
+def _with_prefix(command: bytes) -> bytes:
+    return command if command.startswith(MOVE) else OWN + command
 
 
 def of_own_state(digest: Callable[[StateMachine], bytes], machine: StateMachine) -> bytes:

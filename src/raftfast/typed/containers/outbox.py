@@ -95,7 +95,9 @@ class Outbox[T](JobField):
         if type(delay) is not float or delay:
             delay = checked_seconds("delay", delay, allow_zero=True)
         if len(text) + (0 if key is None else len(checked_key(key))) > MAX_CHARACTERS:
-            raise ValueError(f"a job of an Outbox may have at most {MAX_CHARACTERS:,} characters: pass a key to its data")
+            raise ValueError(
+                f"a job of an Outbox may have at most {MAX_CHARACTERS:,} characters: pass a key to its data"
+            )
         number = inner.index * JOBS_PER_COMMAND
         if number in jobs:
             number = next(reversed(jobs)) + 1

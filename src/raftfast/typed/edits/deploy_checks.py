@@ -54,4 +54,6 @@ def _check_stored_values(state: State) -> None:
             "see docs/updating.md"
         )
     if refused:
-        _log.warning("an atomic command fails if it keeps one of these stored values: %s; see docs/updating.md", refused)
+        _log.warning(
+            "an atomic command fails if it keeps one of these stored values: %s; see docs/updating.md", refused
+        )

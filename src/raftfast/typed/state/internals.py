@@ -91,7 +91,7 @@ class StateInternals(dispatch.Executor):
         self.work: Any = None
         """The `Work` of atomic commands, from the first one after a restore or an agreement."""
         self.is_special = bool(plan.outboxes)
-        """False if the state has no `Outbox`, and has never had a `work`. An assignment then needs no test for those."""
+        """False if the state has no `Outbox`, and has never had a `work`. That saves tests in each assignment."""
         self.made_with = made_with
         self.assignments = Assignments(plan)
         self.kept_rows = KeptRows(plan, self.schema)

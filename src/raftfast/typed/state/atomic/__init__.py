@@ -1,8 +1,8 @@
 """Runs the commands of an atomic `State`, which change everything or nothing.
 
-Nothing is ever undone. A command gets a stand-in for `self`, with a copy of each mutable field that it uses, and a draft
-of each `LargeDict`. Its end first writes all texts, which may fail, and then publishes them, which can't. So readers,
-indexes and the order of keys need no repair.
+Nothing is ever undone. A command gets a stand-in for `self`, with a copy of each mutable field that it uses, and a
+draft of each `LargeDict`. Its end first writes all texts, which may fail, and then publishes them, which can't. So
+readers, indexes and the order of keys need no repair.
 
 `steps` runs for each command. It is written twice, and `COMPILED` chooses the twin.
 """

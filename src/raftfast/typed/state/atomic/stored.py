@@ -46,7 +46,9 @@ class Stored:
         except TooLarge:
             text = None
         if text is None or len(text) > limit:  # the twins raise TooLarge at different sizes
-            raise Refused(f"would have more than {MAX_BYTES:,} bytes: divide it among the keys of a LargeDict", ValueError)
+            raise Refused(
+                f"would have more than {MAX_BYTES:,} bytes: divide it among the keys of a LargeDict", ValueError
+            )
         self._check(self.outline, value)
         return text
 
@@ -60,7 +62,9 @@ class Stored:
         for path, hint, odd in found.odd:
             is_record = any(each.kind == Kind.RECORD and isinstance(odd, each.cls) for each in possible(hint))
             if is_record or isinstance(odd, dict | list | set | deque):
-                raise self._at(path, f"is a {type(odd).__name__}, and would be stored as its hint says: change one of them")
+                raise self._at(
+                    path, f"is a {type(odd).__name__}, and would be stored as its hint says: change one of them"
+                )
         if found.attributes and self._records.has_changed(outline, value):
             path, name = min(self._plan.derived.changed_in(outline, value)[1], key=repr, default=((), "an attribute"))
             raise self._at(path, f"would lose {name}, which is no field: make it a field or a property")
@@ -106,7 +110,7 @@ class Stored:
         return self.for_command(text), text
 
     def error(self, refused: Refused, step: str = "", *, shows_keys: bool = True) -> Exception:
-        """Returns the TypeError or ValueError for a refused value. `step` leads to a key or a value of a `LargeDict`."""
+        """Returns the TypeError or ValueError for a refused value. `step` leads into a `LargeDict`."""
         return self._form.error(refused, self.where + step, shows_keys=shows_keys)
 
 
