@@ -1,4 +1,4 @@
-"""A web service with its orders in a `LargeDict` with two indexes: pages, a search by customer, expiry and an export.
+"""A web service with atomic commands and a `LargeDict` with two indexes: pages, a search, receipts, expiry, an export.
 
 pip install fastapi uvicorn raftfast
 RAFTFAST_DIR=orders-1 uvicorn orders:app --port 8001          # web_service.py shows how to start three processes
@@ -33,17 +33,19 @@ class Page(BaseModel):
     """Pass it as `after` to get the next page. It is None on the last one."""
 
 
-class Shop(raftfast.State):
+class Shop(raftfast.State, atomic=True):
     orders: raftfast.LargeDict[int, Order]
     next_number: int = 1
     by_time = raftfast.Index[int, Order]("orders", "placed")
     by_customer = raftfast.Index[int, Order]("orders", "customer", "placed")
+    receipts = raftfast.Outbox("receipts", Order)
 
     @raftfast.command
     def place(self, customer: str, total: Decimal, now: datetime) -> Order:
         order = Order(number=self.next_number, customer=customer, total=total, placed=now)
         self.next_number += 1
         self.orders[order.number] = order
+        self.receipts.put(order)  # the order and its job are committed together
         return order
 
     @raftfast.command
@@ -97,6 +99,11 @@ async def export() -> StreamingResponse:
         yield "".join(lines)
 
     return StreamingResponse(chunks(), media_type="application/x-ndjson")
+
+
+@node.queue("receipts", Order).worker()
+async def send_receipt(job: raftfast.Job[Order]) -> None:
+    print(f"receipt for {job.item.customer}: {job.item.total}", flush=True)
 
 
 @node.every(3600)

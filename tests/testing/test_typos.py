@@ -8,6 +8,7 @@ import pytest
 from user_pytest import UserPytest
 
 from raftfast import LargeDict, State, command
+from raftfast.testing import SimulationFailure
 from raftfast.testing.user_state.watched_machine import Watch, WatchedMachine
 from raftfast.typed.machine.router import OWN, Router
 from strict import StrictSimulation
@@ -66,20 +67,38 @@ class Bank(State):
         self.log.append(text)
         raise ValueError(ValueError)  # it can't be stored as an answer
 
+    @command
+    def share(self, name: str) -> int:
+        self.log.append(name)
+        return 1 // 0
+
+
+class AtomicBank(Bank, atomic=True):
+    pass
+
 
 @pytest.mark.medium
-def test_simulator_reports_a_declared_error_after_a_change() -> None:
+@pytest.mark.parametrize(
+    ("verb", "arguments", "error"),
+    [("move", ("a", "z"), "KeyError"), ("note", ("a",), "ValueError"), ("share", ("a",), "ZeroDivisionError")],
+)
+def test_simulator_fails_a_command_that_raises_after_a_change(verb: str, arguments: tuple[str], error: str) -> None:
     def a_command(rng: Random) -> bytes:
-        source, target = rng.sample("abz", 2)
-        commands = [Bank.move.encode(source, target), Bank.careful_move.encode(source, target), Bank.note.encode("a")]
-        return rng.choice([*commands, Bank.open.encode(rng.choice("ab"))])
+        return rng.choice([Bank.open.encode("a"), getattr(Bank, verb).encode(*arguments)])
 
-    simulation = StrictSimulation(1, 3, state=Bank, command=a_command)
-    simulation.run(2.0)
-    assert simulation.checks.warnings.keys() == {("Bank.move", KeyError), ("Bank.note", ValueError)}
-    assert simulation.checks.warnings["Bank.move", KeyError].startswith(
-        "Bank.move changed the state, and then raised KeyError('z')"
-    )
+    with pytest.raises(
+        SimulationFailure, match=rf"Bank.{verb} changed the state, and then raised {error}.*atomic=True"
+    ):
+        StrictSimulation(1, 3, state=Bank, command=a_command).run(2.0)
+    StrictSimulation(1, 3, state=AtomicBank, command=a_command).run(1.0)
+
+
+@pytest.mark.medium
+def test_simulator_accepts_a_command_that_raises_before_a_change() -> None:
+    def a_command(rng: Random) -> bytes:
+        return rng.choice([Bank.careful_move.encode(*rng.sample("abz", 2)), Bank.open.encode(rng.choice("ab"))])
+
+    StrictSimulation(1, 3, state=Bank, command=a_command).run(2.0)
 
 
 TESTS = """

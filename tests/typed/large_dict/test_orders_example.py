@@ -43,6 +43,8 @@ def test_pages_search_export_and_expiry(
             exported = [json.loads(line) for line in (await client.get("/export")).text.splitlines()]
             assert [order["number"] for order in exported] == list(range(1, 602))
             assert exported[-1] == placed.json()
+            receipts = node.queue("receipts", program["Order"])
+            await node.wait_for(lambda: len(receipts) == 601)
 
             await asyncio.gather(program["expire"](), program["expire"]())
             assert await numbers("/orders") == [601]

@@ -34,6 +34,8 @@ TABLES = dispatch.TABLES
 SKIP = "RAFTFAST_SKIP"
 """Environment variable with the numbers of commands to skip, because applying them ends every member."""
 
+_SKIPPED = f"this command is skipped by {SKIP}"
+
 _log = logging.getLogger("raftfast.node")
 
 
@@ -88,7 +90,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
     def _apply_other(self, index: int, command: bytes) -> bytes | None:
         """Applies an unusual command. Raises ValueError if no version of the program can have written it."""
         if index in self._skipped:
-            raise ValueError(f"this command is skipped by {SKIP}")
+            raise ValueError(_SKIPPED)
         if not command.startswith(OWN):
             raise ValueError(f"{command[:80]!r} is not a command of typed state")
         if self.own_state.is_skipped:
@@ -110,7 +112,7 @@ class Router(dispatch.Dispatcher, LeveledMachine):
                     f"{own._inner.plan.name}.{state_command(command)} uses the field {error.name}, which this release "
                     "has deleted: start the release that has it; see docs/updating.md"
                 ) from error
-        if (verb := state_command(command)) is not None:
+        if (verb := state_command(command)) is not None and not any(each is _SKIPPED for each in error.args):
             self.on_failure(verb, error)
 
     def _on_fatal(self, index: int, command: bytes) -> None:

@@ -150,10 +150,7 @@ class RowDraft(steps.Draft):
         """Returns the bytes of the value in a row. Another member may have that row as an object, or as a text."""
         if type(row) is bytes:
             return len(row) and len(row) - codec.cut(row, 0, len(row), 0) - 1
-        try:
-            return len(self.rules.values.text_of_stored(row.value))
-        except Refused:
-            return 0
+        return self.rules.values.size_of_stored(row.value)
 
 
 def _step_to(key: Any) -> str:

@@ -46,6 +46,8 @@ def new_stand_in(plan: Plan, changes: steps.Changes) -> Any:
     }
     if kind.__reduce_ex__ is object.__reduce_ex__ and kind.__reduce__ is object.__reduce__:
         members["__reduce_ex__"] = reduced
+    if hasattr(kind, "__del__"):
+        members["__del__"] = lambda _: None
     setter = next(each for each in kind.__mro__ if "__setattr__" in vars(each))
     if "_inner" in vars(setter):  # it is `State`, whose method would only pass the value on
         members["__setattr__"] = staticmethod(changes.assign)

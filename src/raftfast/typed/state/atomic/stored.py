@@ -56,6 +56,13 @@ class Stored:
         """Does that for a value of the state. It may have any size, unless its text may be exponential."""
         return self.text_of(value, _ANY_SIZE if recursion_of(self.outline) is Recursion.NONE else 0)
 
+    def size_of_stored(self, value: Any) -> int:
+        """Returns the bytes of that text, or 0 if there is none."""
+        try:
+            return len(self.text_of_stored(value))
+        except Refused:
+            return 0
+
     def _check(self, outline: walk.Outline, value: Any) -> None:
         found = walk.Walk()
         found.visit(outline, (), value)

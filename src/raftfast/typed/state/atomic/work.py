@@ -1,5 +1,6 @@
 """The changes of an atomic command, until its end publishes them or drops them."""
 
+from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -159,13 +160,18 @@ class Work(steps.Changes):
         self._end_assignments()
         for name, value in self.used.items():
             if (stored := self._stored.get(name)) is not None:
-                before = self._texts.get(name, b"")
-                try:
-                    text = stored.text_of(value, len(before))
-                except Refused as refused:
-                    raise stored.error(refused) from None
-                if text != before:
+                text = self._text_of(name, value)
+                if text != self._texts.get(name):
                     self.new[name] = stored.decode(text)
+
+    def _text_of(self, name: str, value: Any) -> bytes:
+        stored = self._stored[name]
+        with suppress(Refused):
+            return stored.text_of(value)
+        try:  # a field that has been too large may shrink
+            return stored.text_of(value, stored.size_of_stored(vars(self.state)[name]))
+        except Refused as refused:
+            raise stored.error(refused) from None
 
     def _forget(self) -> None:
         if self._executor.after is not None:  # the command has failed, and its moves must not raise another error
