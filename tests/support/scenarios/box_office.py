@@ -53,7 +53,7 @@ class BoxOffice(State, atomic=True):
         for number in numbers:
             self.sold[number % 8] += 1
             self.receipts.put(Receipt(number, buyer), key=buyer if number % 5 == 0 and buyer else None)
-            seat = self.seats[number % 8]
+            seat = self.seats.setdefault(number % 8, Seat(number % 9))
             seat.buyers.append(buyer)
             self.revenue += seat.price
             self._check()

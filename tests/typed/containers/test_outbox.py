@@ -109,7 +109,8 @@ async def test_jobs_arrive_with_their_keys_delays_and_own_ids(tmp_path: Path) ->
         await node.wait_for(lambda: not (node.state.payments.pending() or node.state.mails.pending()))
         jobs = [await payments.claim(30) for _ in range(4)]
         assert ([job.item for job in jobs], len({job.id for job in jobs}), len(payments)) == ([1, 2, 3, 4], 4, 0)
-        assert (list(mails), metric(node, "raftfast_queue_delayed_jobs", queue="mails")) == ([Mail("a")], 1)
+        assert list(mails) == [Mail("a"), Mail("c")]
+        assert metric(node, "raftfast_queue_delayed_jobs", queue="mails") == 1
 
 
 @pytest.mark.medium

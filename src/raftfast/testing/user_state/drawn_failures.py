@@ -31,7 +31,7 @@ def run_and_fail(state: State, index: int, command: bytes, steps: int) -> None:
     spec = inner.schema.commands[verb]
     work = work_of(state)
     usual, last_index = work.stand_in, inner.index
-    kind = type(usual)
+    kind: Any = type(usual)
 
     def read(stand_in: object, name: str) -> Any:
         nonlocal steps
