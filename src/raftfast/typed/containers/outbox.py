@@ -3,12 +3,14 @@
 A command must not write to the tables itself: a client without `state` skips it, and members may run other code.
 """
 
+from collections.abc import Callable
+from functools import partial
 from types import GenericAlias
 from typing import Any, Never, Self, TypeForm
+from uuid import UUID
 
 from raftfast.durations import Duration, checked_seconds
 from raftfast.typed.large_dict.mapping import LargeDict
-from raftfast.typed.state.atomic.work import work_of
 from raftfast.typed.state.job_field import JobField
 
 from .job_puts import checked_key
@@ -20,6 +22,9 @@ MAX_CHARACTERS = 1_000_000
 
 JOBS_PER_COMMAND = 1 << 20
 """The key of a job is this multiple of the number of its command, plus the number of that command's earlier jobs."""
+
+_SINGLE = (int, str, UUID)
+"""An item of another class is copied, because the command may go on to change it."""
 
 
 class Outbox[T](JobField):
@@ -38,7 +43,7 @@ class Outbox[T](JobField):
     It is a field, so keep the name of the attribute. docs/updating.md says how a release adds or removes one.
     """
 
-    _state: Any = None
+    _inner: Any
 
     def __init__(self, name: str, kind: TypeForm[T]) -> None:
         """Takes the arguments of `Node.queue`."""
@@ -60,19 +65,19 @@ class Outbox[T](JobField):
     def __get__(self, state: object, owner: object = None) -> Self:
         if state is None:
             return self
+        return self.bound_to(state, partial(vars(state).__getitem__, self.field))
+
+    def bound_to(self, state: Any, jobs: Callable[[], Any]) -> Self:
         bound = object.__new__(type(self))
-        bound.queue, bound.field, bound._values, bound._state = self.queue, self.field, self.values, state
+        bound.queue, bound.field, bound._values = self.queue, self.field, self.values
+        bound._inner, bound._jobs = state._inner, jobs  # type: ignore[method-assign]
         return bound
 
     def __set__(self, state: object, value: Never) -> None:
         raise AttributeError(f"{type(state).__name__}.{self.field} is an Outbox, and can't be assigned: use put()")
 
     def _jobs(self) -> LargeDict[int, tuple[T, float, str | None]]:
-        if self._state is None:
-            raise TypeError(f"{self!r} must stand in the class of a State, and be used as in self.jobs.put(item)")
-        inner = self._state._inner
-        is_real = self._state is inner.state
-        return vars(inner.state)[self.field] if is_real else work_of(inner.state).value_of(self.field)  # type: ignore[no-any-return]
+        raise TypeError(f"{self!r} must stand in the class of a State, and be used as in self.jobs.put(item)")
 
     def put(self, item: T, *, delay: Duration = 0.0, key: str | None = None) -> None:
         """Adds a job. Only a command may call it. Raises TypeError or ValueError for a wrong argument.
@@ -80,9 +85,9 @@ class Outbox[T](JobField):
         The arguments work as in `SharedQueue.put`. The delay begins, and the key is compared, when the job reaches the
         queue. So the job has no id yet. Its text and its key may have a million characters together.
         """
-        jobs = self._jobs()
-        inner = self._state._inner
-        if not jobs._pages.is_open():
+        jobs = self._jobs()._pages
+        inner = self._inner
+        if not jobs.is_open():
             raise TypeError(f"only a command can add a job to an Outbox: use node.queue({self.queue!r}, ...).put()")
         agreed = inner.schema.agreed
         if agreed is not None and self.field not in agreed.fields:  # the agreement would discard the job
@@ -90,7 +95,7 @@ class Outbox[T](JobField):
                 f"{inner.plan.name}.{self.field} can't take a job until the cluster has agreed on this program; see "
                 "docs/updating.md"
             )
-        values = self.values
+        values = self._values or self.values
         text = values.write(item)
         if type(delay) is not float or delay:
             delay = checked_seconds("delay", delay, allow_zero=True)
@@ -99,11 +104,11 @@ class Outbox[T](JobField):
                 f"a job of an Outbox may have at most {MAX_CHARACTERS:,} characters: pass a key to its data"
             )
         number = inner.index * JOBS_PER_COMMAND
-        if number in jobs:
-            number = next(reversed(jobs)) + 1
+        if jobs.has(number):
+            number = next(reversed(jobs.index)) + 1
             if inner.index and number % JOBS_PER_COMMAND == 0:  # a test without a node numbers no commands
                 raise ValueError(f"a command may add at most {JOBS_PER_COMMAND:,} jobs to an Outbox")
-        jobs[number] = item if type(item) is int or type(item) is str else values.read(text), delay, key
+        jobs.put(number, (item if type(item) in _SINGLE else values.read(text), delay, key))
         inner.on_job()
 
     def pending(self) -> list[tuple[T, float, str | None]]:

@@ -30,7 +30,7 @@ MAX_WAITING_BYTES = 16 << 20
 
 _JOBS_PER_MOVE = 2048
 
-_GATHERING_SECONDS = 0.005
+_GATHERING_SECONDS = 0.01
 """The pause after a small move, so that the next jobs share one."""
 
 _POLL_SECONDS = 0.1

@@ -1,6 +1,7 @@
 """What a `State` knows of an `Outbox`, which is part of the layer above."""
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Self
 
 
 class JobField:
@@ -13,6 +14,10 @@ class JobField:
 
     def __set_name__(self, owner: type, name: str) -> None:
         self.field = self.field or name
+
+    def bound_to(self, state: Any, jobs: Callable[[], Any]) -> Self:
+        """Returns what the attribute of a state gives. `jobs` returns the field."""
+        raise NotImplementedError
 
 
 def job_fields(owner: str, attributes: dict[str, Any]) -> dict[str, JobField]:

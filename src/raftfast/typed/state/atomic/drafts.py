@@ -42,14 +42,13 @@ class RowRules:
 class RowDraft(steps.Draft):
     """Has all that `LargeDict` and `Index` ask of open pages. It is its own `index`."""
 
+    __slots__ = ()
+
     rules: RowRules
 
     thread = 0
     is_detached = False
     update = RowPages.update
-
-    _ends: dict[bool, Iterator[Any]] | None = None
-    """For each direction, an iterator of `base` that has passed the deleted keys at that end."""
 
     def is_open(self) -> bool:
         return True
@@ -77,7 +76,6 @@ class RowDraft(steps.Draft):
     def clear(self) -> None:
         self.release()
         self.read_from(self.rules.form.of(())._pages)
-        self._ends = None
         self.changes += 1
 
     def leave(self) -> None:
@@ -95,13 +93,13 @@ class RowDraft(steps.Draft):
         return self._checked(chain(reversed(self.added), self._stored_keys(reverse=True)), self.changes)
 
     def _stored_keys(self, *, reverse: bool) -> Iterator[Any]:
-        """Without `_ends`, a loop that deletes the first or the last key would be quadratic."""
+        """Without `ends`, a loop that deletes the first or the last key would be quadratic."""
         keys: Iterator[Any] = reversed(self.base.index) if reverse else iter(self.base.index)
         if not self.gone:
             return keys
-        if self._ends is None:
-            self._ends = {}
-        end = self._ends.setdefault(reverse, tee(keys, 1)[0])
+        if self.ends is None:
+            self.ends = {}
+        end = self.ends.setdefault(reverse, tee(keys, 1)[0])
         while next(tee(end, 1)[0], ABSENT) in self.gone:
             next(end)
         return filterfalse(self.gone.__contains__, tee(end, 1)[0])

@@ -3,6 +3,7 @@
 import copy
 import copyreg
 from collections.abc import Iterable
+from functools import partial
 from types import MappingProxyType
 from typing import Any, NoReturn
 
@@ -51,7 +52,9 @@ def new_stand_in(plan: Plan, changes: steps.Changes) -> Any:
     setter = next(each for each in kind.__mro__ if "__setattr__" in vars(each))
     if "_inner" in vars(setter):  # it is `State`, whose method would only pass the value on
         members["__setattr__"] = staticmethod(changes.assign)
-    members |= {name: steps.Field(changes, kind, name) for name in plan.fields if name not in plan.outboxes}
+    members |= {name: steps.Field(changes, kind, name) for name in plan.fields}
+    for name, outbox in plan.outboxes.items():
+        members[name] = staticmethod(outbox.bound_to(changes.state, partial(changes.value_of, name)))
     stand_in = object.__new__(type(kind)(plan.name, (Unregistered, kind), members))
     object.__setattr__(stand_in, "_inner", inner)
     return stand_in

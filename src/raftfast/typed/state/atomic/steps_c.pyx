@@ -1,10 +1,17 @@
 # cython: language_level=3, binding=True, auto_pickle=False, nonecheck=True, annotation_typing=False
-"""The usual steps of an atomic command. Its pure twin `steps_py` explains each name. It uses no pointers."""
+"""The usual steps of an atomic command. Its pure twin `steps_py` explains each name. It uses no pointers.
 
+This twin uses a draft and its view again if nothing else refers to them. No command can tell that.
+"""
+
+from cpython.object cimport PyObject
 from cpython.pythread cimport PyThread_get_thread_ident
 
 from raftfast.typed.values import codec_c as _codec
 from raftfast.typed.values import shapes as _shapes
+
+cdef extern from "Python.h":
+    Py_ssize_t Py_REFCNT(PyObject* value)
 
 __all__ = ["Changes", "Draft", "Field", "OnStandIn"]
 
@@ -18,29 +25,38 @@ cdef inline unsigned long this_thread() noexcept:
 
 cdef class Draft:
     cdef readonly object rules, pages, view, base
-    cdef public object indexes
+    cdef public object indexes, ends
     cdef public dict live
     cdef readonly dict gone, added
     cdef public Py_ssize_t changes
     cdef readonly Py_ssize_t count, size
-    cdef object on_live
+    cdef object name, on_live, key_class, encode_key, separator, encode_value, are_plain, outline, depth, limit
+    cdef dict constants
     cdef list rows
     cdef bint was_detached
 
     def __init__(self, rules, pages, view):
-        self.rules, self.pages, self.view = rules, pages, view
-        self.on_live = rules.on_live
-        self.rows = []
+        self.rules, self.name, self.on_live, self.constants = rules, rules.name, rules.on_live, rules.constants
+        self.key_class, self.encode_key, self.separator = rules.key_class, rules.encode_key, rules.separator
+        self.encode_value, self.are_plain, self.outline = rules.encode_value, rules.are_plain, rules.outline
+        self.depth, self.limit = rules.depth, rules.limit
+        self.gone, self.added, self.rows, self.view = {}, {}, [], view
+        self.begin(pages)
+
+    cdef begin(self, pages):
+        self.pages = pages
+        self.count = self.size = 0
         self.was_detached = pages.is_detached
         if self.was_detached:
             pages.close()
             pages.is_detached = False
         Draft.read_from(self, pages)  # a call through the class skips the search for an override
-        view._pages = self
+        self.view._pages = self
 
     cpdef read_from(self, base):
-        self.base, self.live, self.indexes = base, base.live, base.indexes
-        self.gone, self.added = {}, {}
+        self.base, self.live, self.indexes, self.ends = base, base.live, base.indexes, None
+        self.gone.clear()
+        self.added.clear()
         if self.indexes is not None:
             self.indexes.begin()
 
@@ -76,8 +92,7 @@ cdef class Draft:
 
     def put(self, key, value):
         cdef bint is_new = not Draft.has(self, key)
-        constants = self.rules.constants
-        if constants and id(value) in constants:
+        if self.constants and <size_t><void*>value in self.constants:
             value = self._copy_of_constant(key, value)
         elif self.on_live is not None:
             self.on_live(value, False)
@@ -99,10 +114,9 @@ cdef class Draft:
     cpdef prepare(self):
         if not self.live:
             return
-        rules = self.rules
         if self.indexes is not None:
             self.indexes.let_go()
-        cdef bint are_plain = self.pages.pending is None and rules.are_plain(rules.outline, self.live)
+        cdef bint are_plain = self.pages.pending is None and self.are_plain(self.outline, self.live)
         for key, value in self.live.items():
             if key not in self.added:
                 old = self.base.row(key)
@@ -118,21 +132,18 @@ cdef class Draft:
             self.rows.append((stored, head + self.text(key, self.live[key], b"", are_plain)))
 
     cdef tuple stored_key(self, key):
-        rules = self.rules
-        if type(key) is rules.key_class:
+        if type(key) is self.key_class:
             try:
-                return key, rules.encode_key(key, rules.depth) + rules.separator
+                return key, self.encode_key(key, self.depth) + self.separator
             except Refused:
                 pass
         return self._stored_key(key)
 
     cdef text(self, key, value, old, bint is_plain):
-        rules = self.rules
         if is_plain:
             try:
-                limit = rules.limit
-                text = rules.encode_value(value, rules.depth, limit)
-                if len(text) <= <Py_ssize_t>limit:
+                text = self.encode_value(value, self.depth, self.limit)
+                if len(text) <= <Py_ssize_t>self.limit:
                     return text
             except (Refused, TooLarge):
                 pass
@@ -157,14 +168,13 @@ cdef class Draft:
     cpdef close(self):
         Draft.release(self)
         self.changes += 1
-        self.base = self.pages
+        self.base, self.ends = self.pages, None
         self.gone.clear()
         self.added.clear()
         del self.rows[:]
         if self.was_detached:
             self.pages.is_detached = True
         self.view._pages = self.pages
-        self.view = None
 
 
 cdef class Changes:
@@ -174,13 +184,13 @@ cdef class Changes:
     cdef readonly dict used, new
     cdef readonly list drafts
     cdef public bint is_usual
-    cdef dict fields, singles, large
+    cdef dict fields, singles, large, spare
     cdef object new_draft, new_view, depth
     cdef Py_ssize_t most_rows, most_bytes
 
     def __init__(self, state, dict used not None, dict singles not None, dict large not None, makers, limits):
         self.state, self.used, self.singles, self.large = state, used, singles, large
-        self.new, self.drafts, self.fields = {}, [], vars(state)
+        self.new, self.drafts, self.spare, self.fields = {}, [], {}, vars(state)
         self.is_usual = True
         self.ending = self.end  # bound only once
         self.new_draft, self.new_view = makers
@@ -199,10 +209,28 @@ cdef class Changes:
         return Changes.open(self, name, self.fields[name]) if name in self.large else self._first_use(name)
 
     cpdef open(self, name, large):
-        view = self.new_view()
-        self.drafts.append(self.new_draft(self.large[name], large._pages, view))
-        self.used[name] = view
-        return view
+        cdef Draft draft = self.spare.get(name)
+        if draft is None or draft.pages is not None:
+            draft = self.spare[name] = <Draft?>self.new_draft(self.large[name], large._pages, self.new_view())
+        else:
+            draft.begin(large._pages)
+        self.drafts.append(draft)
+        self.used[name] = draft.view
+        return draft.view
+
+    cdef keep_spare(self):
+        """Frees for reuse the closed drafts to which only `spare` refers, and drops the others."""
+        cdef Draft draft
+        cdef bint is_free
+        while self.drafts:
+            draft = self.drafts.pop()
+            is_free = Py_REFCNT(<PyObject*>draft) == 2 and Py_REFCNT(<PyObject*>draft.view) == 1
+            if self.spare.get(draft.name) is not draft:
+                continue
+            if is_free:
+                draft.pages = draft.base = draft.view._pages = None
+            else:
+                del self.spare[draft.name]
 
     cpdef assign(self, name, value):
         if self.thread == this_thread() and name in self.singles:
@@ -235,9 +263,10 @@ cdef class Changes:
             if not self.is_usual:
                 self.is_usual = True
                 self._forget()
-            del self.drafts[:]
             self.used.clear()
             self.new.clear()
+            draft = None
+            self.keep_spare()
         if self.report is not None and (count > self.most_rows or size > self.most_bytes):
             self.report(state, count, size)
 

@@ -5,7 +5,7 @@ errors.
 """
 
 import threading as _threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from raftfast.typed.values import codec as _codec
@@ -43,6 +43,8 @@ class Draft:
         self.gone: dict[Any, None] = {}
         """The keys of `base` that the command has deleted, also if it has added them again."""
         self.added: dict[Any, None] = {}
+        self.ends: dict[bool, Iterator[Any]] | None = None
+        """For each direction, an iterator of `base` that has passed the deleted keys at that end."""
         self.indexes = base.indexes
         if self.indexes is not None:
             self.indexes.begin()
@@ -151,13 +153,12 @@ class Draft:
         """Forgets what was not published. Whoever still has the view, as a traceback does, is a reader from now on."""
         self.release()
         self.changes += 1
-        self.base = self.pages
+        self.base, self.ends = self.pages, None
         self.gone.clear()
         self.added.clear()
         self._rows.clear()
         self.pages.is_detached = self._was_detached
         self.view._pages = self.pages
-        self.view = None
 
     def _copy_of_kept(self, key: Any, value: Any) -> Any:
         raise NotImplementedError
