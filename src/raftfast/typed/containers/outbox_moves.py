@@ -9,6 +9,7 @@ import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import Any, NamedTuple, cast
 
 from raftfast.errors import Dropped, LeaseLost, NodeClosed
@@ -64,11 +65,11 @@ def next_move(state: State, tables: JobTables, last: float, most: int = _JOBS_PE
     for name in sorted(outboxes, key=lambda name: next(iter(fields[name]), 0)):  # so a busy one starves no other
         queue, write = outboxes[name].queue, outboxes[name].values.write
         taken: list[int] = []
-        for number, (item, delay, key) in plain_scan(fields[name]._pages, reverse=False):
+        for number, (item, delay, key) in islice(plain_scan(fields[name]._pages, reverse=False), most):
             command, earlier = divmod(number, JOBS_PER_COMMAND)
             text = write(item)
             size += len(queue) + len(text) + len(key or "")
-            if number > last or len(taken) == most or (jobs and size > MAX_CHARACTERS):
+            if number > last or (jobs and size > MAX_CHARACTERS):
                 break
             taken.append(number)
             jobs.append((queue, 0 if earlier else command, text, delay, key))

@@ -23,6 +23,14 @@ cdef inline unsigned long this_thread() noexcept:
     return <unsigned long>PyThread_get_thread_ident()
 
 
+cdef Py_ssize_t end_of_number(bytes row) except -1:
+    """Returns the position of the comma that follows a key of the type `int`."""
+    cdef Py_ssize_t at = 0
+    while at < len(row) and row[at] != ord(","):
+        at += 1
+    return at
+
+
 cdef class Draft:
     cdef readonly object rules, pages, view, base
     cdef public object indexes, ends
@@ -31,6 +39,8 @@ cdef class Draft:
     cdef public Py_ssize_t changes
     cdef readonly Py_ssize_t count, size
     cdef object name, on_live, key_class, encode_key, separator, encode_value, are_plain, outline, depth, limit
+    cdef object last_key, last_row
+    """The row that `get` has found last, so that `prepare` need not look for it."""
     cdef dict constants
     cdef list rows
     cdef bint was_detached
@@ -55,6 +65,7 @@ cdef class Draft:
 
     cpdef read_from(self, base):
         self.base, self.live, self.indexes, self.ends = base, base.live, base.indexes, None
+        self.last_key = ABSENT
         self.gone.clear()
         self.added.clear()
         if self.indexes is not None:
@@ -84,6 +95,7 @@ cdef class Draft:
                     self.on_live(value, True)
             else:
                 value = self._copy_of_kept(key, row.value)
+            self.last_key, self.last_row = key, row
             self.count += 1
             self.size += len(row)
             self.live[key] = value
@@ -119,8 +131,10 @@ cdef class Draft:
         cdef bint are_plain = self.pages.pending is None and self.are_plain(self.outline, self.live)
         for key, value in self.live.items():
             if key not in self.added:
-                old = self.base.row(key)
-                if type(old) is bytes:
+                old = self.last_row if key is self.last_key else self.base.row(key)
+                if type(old) is bytes and self.key_class is int:
+                    head = (<bytes>old)[: end_of_number(old) + 1]
+                elif type(old) is bytes:
                     head = (<bytes>old)[: <Py_ssize_t>cut(old, 0, len(old), 0) + 1]
                 else:
                     head = old.head or self._stored_key(key)[1]
@@ -168,7 +182,7 @@ cdef class Draft:
     cpdef close(self):
         Draft.release(self)
         self.changes += 1
-        self.base, self.ends = self.pages, None
+        self.base, self.ends, self.last_key, self.last_row = self.pages, None, ABSENT, None
         self.gone.clear()
         self.added.clear()
         del self.rows[:]
