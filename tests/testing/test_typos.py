@@ -90,7 +90,13 @@ def test_simulator_fails_a_command_that_raises_after_a_change(verb: str, argumen
         SimulationFailure, match=rf"Bank.{verb} changed the state, and then raised {error}.*atomic=True"
     ):
         StrictSimulation(1, 3, state=Bank, command=a_command).run(2.0)
-    StrictSimulation(1, 3, state=AtomicBank, command=a_command).run(1.0)
+
+
+@pytest.mark.medium
+def test_simulator_accepts_the_update_that_makes_such_a_class_atomic() -> None:
+    simulation = StrictSimulation(1, 3, state=AtomicBank, updated_from=Bank)
+    simulation.run(2.0)
+    assert simulation.nodes[0].machine.inner.agreed.is_atomic
 
 
 @pytest.mark.medium

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import subprocess
 import sys
 from dataclasses import dataclass, field
@@ -14,8 +15,12 @@ import pytest
 from client_cluster import site, until
 from raftfast import CommandFailed, Config, Dropped, Node, NodeClosed, Outbox, State, command
 from raftfast.metrics import NodeCollector
+from raftfast.node.restore import restore
 from raftfast.runtime.storage import Disk
 from raftfast.typed.containers import outbox_moves
+from raftfast.typed.containers.tables.job_tables import JobTables
+from raftfast.typed.machine.router import TABLES
+from updated_members import Members
 
 
 @dataclass
@@ -161,6 +166,51 @@ async def test_jobs_outlast_a_full_disk(tmp_path: Path, moves: list[bool], monke
         free[0] = 1 << 40
         await node.wait_for(lambda: not node.state.payments.pending())
         assert list(node.queue("payments", int)) == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.medium
+async def test_restored_backup_has_each_job_once(tmp_path: Path, moves: list[bool]) -> None:
+    async with Node(tmp_path / "old", state=Office()) as node:
+        moves.append(True)
+        await node.state.checkout([1, 2])
+        await node.wait_for(lambda: not node.state.payments.pending())
+        moves.clear()
+        await node.state.checkout([3, 4])
+        await node.save_backup(tmp_path / "backup")
+    restore(str(tmp_path / "backup"), str(tmp_path / "new"))
+    moves.append(True)
+    async with Node(tmp_path / "new", state=Office()) as node:
+        await node.call_many([Office.checkout.call([9, 0]), Office.checkout.call([5, 6])], return_exceptions=True)
+        await node.wait_for(lambda: not node.state.payments.pending())
+        jobs = [await node.queue("payments", int).claim(30) for _ in range(len(node.queue("payments", int)))]
+        assert ([job.item for job in jobs], len({job.id for job in jobs})) == ([1, 2, 3, 4, 5, 6], 6)
+
+
+def test_move_of_a_leader_that_lacks_a_job_leaves_it_for_after_the_repair() -> None:
+    members = Members(Office)
+    leader = members[0]
+    for number in (1, 2, 3):
+        members.call(leader, "checkout", [number])
+    jobs = vars(leader.state)["payments"]
+    del jobs[list(jobs)[1]]
+    for _ in range(2):
+        move = outbox_moves.next_move(leader.state, leader.router.tables, math.inf)
+        for _ in range(2):  # as after a timeout
+            members.commit(TABLES + JobTables.write_with_jobs.encode(*move.arguments([])))
+        leader.router.restore([members[1].snapshot()])
+    members.assert_equal()
+    assert [item.text for item in leader.router.tables.table("queue:payments").values()] == ["1", "3", "2"]
+
+
+@pytest.mark.slow
+async def test_process_that_takes_over_the_member_moves_its_jobs(tmp_path: Path, moves: list[bool]) -> None:
+    async with site(tmp_path, 1, each=lambda: {"state": Office(), "mode": "auto"}) as made:
+        second = await made.server(0, state=Office(), mode="auto")
+        await second.state.checkout([1, 2])
+        await made.members[0].close()
+        moves.append(True)
+        await until(lambda: len(second.queue("payments", int)) == 2)
+        assert second.is_leader
 
 
 @pytest.mark.slow

@@ -9,8 +9,9 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import pydantic
 import pytest
@@ -260,6 +261,21 @@ def test_assigned_defaultdict_becomes_a_dict() -> None:
     assert office.carts == {"b": Cart([2])}
 
 
+def test_view_of_an_earlier_command_does_not_show_a_later_one() -> None:
+    kept: list[Any] = []
+
+    def delete_and_fail(self: Any) -> None:
+        del self.seats[0]
+        assert [list(each) for each in kept] == [[0, 1, 2]] * 2
+        raise LookupError
+
+    office = new_office()
+    directly(office, lambda self: kept.append(self.seats))
+    directly(office, lambda self: kept.append(self.seats.keys()))
+    with pytest.raises(LookupError):
+        directly(office, delete_and_fail)
+
+
 def test_self_can_be_copied_and_kept() -> None:
     kept: list[Any] = []
 
@@ -293,6 +309,7 @@ def test_state_itself_refuses_changes_during_a_command(change: str) -> None:
 def test_own_setattr_runs_and_stays_atomic() -> None:
     class Floor(State, atomic=True):
         level: int = 0
+        highest: ClassVar = cached_property(lambda self: 10)
 
         def __setattr__(self, name: str, value: Any) -> None:
             super().__setattr__(name, max(value, 0))
@@ -300,7 +317,7 @@ def test_own_setattr_runs_and_stays_atomic() -> None:
         @command
         def move(self, by: int) -> int:
             self.level += by
-            return 10 // (self.level - 3)
+            return self.highest // (self.level - 3)
 
     floor = Floor()
     Floor.move(floor, -5)

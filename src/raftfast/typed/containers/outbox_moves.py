@@ -15,7 +15,6 @@ from typing import Any, NamedTuple, cast
 from raftfast.errors import Dropped, LeaseLost, NodeClosed
 from raftfast.runtime.background import repeat_until
 from raftfast.runtime.facts import NodeFacts
-from raftfast.typed.large_dict.scans import plain_scan
 from raftfast.typed.state.state import State
 
 from .outbox import JOBS_PER_COMMAND, MAX_CHARACTERS, Outbox
@@ -65,7 +64,10 @@ def next_move(state: State, tables: JobTables, last: float, most: int = _JOBS_PE
     for name in sorted(outboxes, key=lambda name: next(iter(fields[name]), 0)):  # so a busy one starves no other
         queue, write = outboxes[name].queue, outboxes[name].values.write
         taken: list[int] = []
-        for number, (item, delay, key) in islice(plain_scan(fields[name]._pages, reverse=False), most):
+        pages = fields[name]._pages
+        moment, view = pages.now()
+        for number, row in islice(pages.read_rows(moment), most):
+            item, delay, key = pages.copy_of(row, view)
             command, earlier = divmod(number, JOBS_PER_COMMAND)
             text = write(item)
             size += len(queue) + len(text) + len(key or "")

@@ -3,7 +3,8 @@
 import copy
 import copyreg
 from collections.abc import Iterable
-from functools import partial
+from functools import cached_property, partial
+from inspect import getattr_static
 from types import MappingProxyType
 from typing import Any, NoReturn
 
@@ -47,6 +48,9 @@ def new_stand_in(plan: Plan, changes: steps.Changes) -> Any:
     }
     if kind.__reduce_ex__ is object.__reduce_ex__ and kind.__reduce__ is object.__reduce__:
         members["__reduce_ex__"] = reduced
+    for name in dir(kind):  # it has the hint ClassVar, so it reads nothing that commands change
+        if isinstance(getattr_static(kind, name, None), cached_property):
+            members[name] = property(lambda _, name=name: getattr(changes.state, name))  # type: ignore[misc]
     if hasattr(kind, "__del__"):
         members["__del__"] = lambda _: None
     setter = next(each for each in kind.__mro__ if "__setattr__" in vars(each))
