@@ -73,7 +73,14 @@ async def test_metrics_are_listed_with_their_types_and_labels(tmp_path: Path) ->
     async def clean_up() -> None:
         pass
 
-    async with raftfast.Node(tmp_path) as node:
+    class Office(raftfast.State):
+        jobs = raftfast.Outbox("jobs", str)
+
+        @raftfast.command
+        def work(self) -> None:
+            pass
+
+    async with raftfast.Node(tmp_path, state=Office()) as node:
         node.queue("jobs", str)
         node.every(60)(clean_up)
         for name in metrics._OF_COUNTERS:  # some appear only after their first event

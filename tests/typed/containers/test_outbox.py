@@ -192,7 +192,7 @@ def test_move_of_a_leader_that_lacks_a_job_leaves_it_for_after_the_repair() -> N
     for number in (1, 2, 3):
         members.call(leader, "checkout", [number])
     jobs = vars(leader.state)["payments"]
-    del jobs[list(jobs)[1]]
+    jobs._pages.publish(list(jobs)[1:2], [])
     for _ in range(2):
         move = outbox_moves.next_move(leader.state, leader.router.tables, math.inf)
         for _ in range(2):  # as after a timeout

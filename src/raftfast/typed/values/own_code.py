@@ -21,7 +21,7 @@ def is_library(module: str | None, *own: type, path: str | None = None) -> bool:
     if any(package == each.partition(".")[0] for each in names):
         return False
     path = path or getattr(sys.modules.get(module), "__file__", None)
-    if not isinstance(path, str) or _has_only_libraries(path):
+    if not isinstance(path, str) or has_only_libraries(path):
         return True
     is_package = os.path.basename(path).startswith("__init__.")
     folder, *rest = path.rsplit(os.sep, module.count(".") + 1 + is_package)
@@ -31,11 +31,12 @@ def is_library(module: str | None, *own: type, path: str | None = None) -> bool:
 def read_installed_files() -> None:
     """Does the part of `is_library` that reads files and imports modules, so that no running node needs to."""
     for folder in map(os.path.abspath, sys.path):
-        if not _has_only_libraries(os.path.join(folder, "")):
+        if not has_only_libraries(os.path.join(folder, "")):
             _installed_in(folder)
 
 
-def _has_only_libraries(path: str) -> bool:
+def has_only_libraries(path: str) -> bool:
+    """Returns whether a path lies in the folders of Python, or in those of its installed packages."""
     return path.startswith(_python_folders()) or "-packages" + os.sep in path
 
 

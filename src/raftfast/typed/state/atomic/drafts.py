@@ -40,7 +40,7 @@ class RowRules:
 
 
 class RowDraft(steps.Draft):
-    """Has all that `LargeDict` and `Index` ask of open pages. It is its own `index`."""
+    """Has all that `LargeDict` and `Index` ask of open pages."""
 
     __slots__ = ()
 
@@ -52,10 +52,6 @@ class RowDraft(steps.Draft):
 
     def is_open(self) -> bool:
         return True
-
-    @property
-    def index(self) -> RowDraft:
-        return self
 
     def row(self, key: Any) -> Any:
         """Returns the stored row, from which the indexes have their entries."""

@@ -1,17 +1,13 @@
 # cython: language_level=3, binding=True, auto_pickle=False, nonecheck=True, annotation_typing=False
 """The usual steps of an atomic command. Its pure twin `steps_py` explains each name. It uses no pointers.
 
-This twin uses a draft and its view again if nothing else refers to them. No command can tell that.
+This twin uses a draft for later commands too, unless one has taken its `index`, which a loop or a view may keep.
 """
 
-from cpython.object cimport PyObject
 from cpython.pythread cimport PyThread_get_thread_ident
 
 from raftfast.typed.values import codec_c as _codec
 from raftfast.typed.values import shapes as _shapes
-
-cdef extern from "Python.h":
-    Py_ssize_t Py_REFCNT(PyObject* value)
 
 __all__ = ["Changes", "Draft", "Field", "OnStandIn"]
 
@@ -43,18 +39,18 @@ cdef class Draft:
     """The row that `get` has found last, so that `prepare` need not look for it."""
     cdef dict constants
     cdef list rows
-    cdef bint was_detached
+    cdef bint was_detached, is_given_out
 
     def __init__(self, rules, pages, view):
         self.rules, self.name, self.on_live, self.constants = rules, rules.name, rules.on_live, rules.constants
         self.key_class, self.encode_key, self.separator = rules.key_class, rules.encode_key, rules.separator
         self.encode_value, self.are_plain, self.outline = rules.encode_value, rules.are_plain, rules.outline
         self.depth, self.limit = rules.depth, rules.limit
-        self.gone, self.added, self.rows, self.view = {}, {}, [], view
-        self.begin(pages)
+        self.gone, self.added, self.rows = {}, {}, []
+        self.begin(pages, view)
 
-    cdef begin(self, pages):
-        self.pages = pages
+    cdef begin(self, pages, view):
+        self.pages, self.view = pages, view
         self.count = self.size = 0
         self.was_detached = pages.is_detached
         if self.was_detached:
@@ -70,6 +66,11 @@ cdef class Draft:
         self.added.clear()
         if self.indexes is not None:
             self.indexes.begin()
+
+    @property
+    def index(self):
+        self.is_given_out = True
+        return self
 
     cpdef bint has(self, key) except -1:
         return key in self.live or (key in self.base.index and key not in self.gone)
@@ -223,28 +224,15 @@ cdef class Changes:
         return Changes.open(self, name, self.fields[name]) if name in self.large else self._first_use(name)
 
     cpdef open(self, name, large):
-        cdef Draft draft = self.spare.get(name)
-        if draft is None or draft.pages is not None:
-            draft = self.spare[name] = <Draft?>self.new_draft(self.large[name], large._pages, self.new_view())
+        cdef Draft draft = self.spare.pop(name, None)
+        view = self.new_view()
+        if draft is None:
+            draft = <Draft?>self.new_draft(self.large[name], large._pages, view)
         else:
-            draft.begin(large._pages)
+            draft.begin(large._pages, view)
         self.drafts.append(draft)
-        self.used[name] = draft.view
-        return draft.view
-
-    cdef keep_spare(self):
-        """Frees for reuse the closed drafts to which only `spare` refers, and drops the others."""
-        cdef Draft draft
-        cdef bint is_free
-        while self.drafts:
-            draft = self.drafts.pop()
-            is_free = Py_REFCNT(<PyObject*>draft) == 2 and Py_REFCNT(<PyObject*>draft.view) == 1
-            if self.spare.get(draft.name) is not draft:
-                continue
-            if is_free:
-                draft.pages = draft.base = draft.view._pages = None
-            else:
-                del self.spare[draft.name]
+        self.used[name] = view
+        return view
 
     cpdef assign(self, name, value):
         if self.thread == this_thread() and name in self.singles:
@@ -274,13 +262,15 @@ cdef class Changes:
                 count += draft.count
                 size += draft.size
                 Draft.close(draft)
+                if not draft.is_given_out:
+                    draft.pages = draft.base = draft.view = None
+                    self.spare[draft.name] = draft
             if not self.is_usual:
                 self.is_usual = True
                 self._forget()
             self.used.clear()
             self.new.clear()
-            draft = None
-            self.keep_spare()
+            del self.drafts[:]
         if self.report is not None and (count > self.most_rows or size > self.most_bytes):
             self.report(state, count, size)
 

@@ -49,6 +49,11 @@ class Draft:
         if self.indexes is not None:
             self.indexes.begin()
 
+    @property
+    def index(self) -> Any:
+        """The keys, as pages have them."""
+        return self
+
     def has(self, key: Any) -> bool:
         return key in self.live or (key in self.base.index and key not in self.gone)
 
