@@ -58,7 +58,8 @@ def new_stand_in(plan: Plan, changes: steps.Changes) -> Any:
         members["__setattr__"] = staticmethod(changes.assign)
     members |= {name: steps.Field(changes, kind, name) for name in plan.fields}
     for name, outbox in plan.outboxes.items():
-        members[name] = staticmethod(outbox.bound_to(changes.state, partial(changes.value_of, name)))
+        bound: Any = outbox.bound_to(changes.state, partial(changes.value_of, name))
+        members[name] = staticmethod(bound)  # so that Python does not bind it again
     stand_in = object.__new__(type(kind)(plan.name, (Unregistered, kind), members))
     object.__setattr__(stand_in, "_inner", inner)
     return stand_in
