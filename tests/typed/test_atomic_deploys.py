@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -218,3 +219,20 @@ async def test_rolling_deploys_add_and_remove_an_outbox(shop: Any, tmp_path: Pat
         await deploy(shop(f"{ATOMIC}, version=3"))
         await until(lambda: all(node.status().agreed_program == node.status().program for node in made.members))
         assert len(made.members[0]._machine.access().tables.table("queue:mails")) == 1
+
+
+@pytest.mark.slow
+async def test_leader_with_an_edit_moves_only_the_jobs_of_the_code_in_force(shop: Any, tmp_path: Path) -> None:
+    old, new = shop(ATOMIC, OUTBOX, PUT), shop(ATOMIC, OUTBOX, "self.mails.put(Mail(-to))")
+    async with site(tmp_path, each=lambda: {"state": old()}) as made:
+        caller = made.members[1]
+        await caller.state.greet(1)
+        await made.members[0].close()
+        edited = made.members[0] = await made.server(0, state=new())
+        await until(lambda: all(node.ready for node in made.members))
+        await edited.transfer_leadership(edited.node_id)
+        await until(lambda: edited.is_leader and caller.ready)
+        await caller.call_many(map(old.greet.call, range(2, 6)))
+        queue = caller.queue("mails", sys.modules[old.__module__].Mail)
+        await until(lambda: not caller.state.mails.pending())
+        assert [mail.to for mail in queue] == [1, 2, 3, 4, 5]
