@@ -21,6 +21,7 @@ def test_jobs_reach_their_queues_under_faults(raft_sim: Any) -> None:
     simulation = raft_sim(3, state=BoxOffice, digest=lambda office: b"%d" % office.revenue)
     simulation.run(4.0)
     assert simulation.nodes[0].machine.inner.tables.table("queue:receipts")
+    assert isinstance(simulation.nodes[0].state_machine, BoxOffice)
 
 
 class Journal(State, atomic=True):
