@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 
 from client_cluster import site, until
-from raftfast import CommandFailed, Config, Node, RaftError
+from raftfast import CommandFailed, Config, Node, NodeClosed, RaftError
 from updated_members import Members
 from written_releases import Releases
 
@@ -179,9 +180,45 @@ async def test_pinned_cluster_says_that_it_is_not_atomic(shop: Any, tmp_path: Pa
         assert "level 7" in node.status().agreement_waits_for
         assert "not atomic" in node.status().agreement_waits_for
         await until(lambda: "Shop is not atomic yet" in caplog.text)
+        assert "Its earlier changes stay, because the class is not atomic yet" in caplog.text
     async with Node(folder, state=atomic(), config=Config(node_timeout=0.1)) as node:
         await until(lambda: node.status().agreed_program == node.status().program)
         assert await is_atomic(node)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("outbox", [(), (OUTBOX, PUT)])
+async def test_call_during_the_start_of_a_single_node_follows_the_agreement(
+    shop: Any, tmp_path: Path, outbox: tuple[str, ...]
+) -> None:
+    async def at_once(verb: str, *args: int) -> None:
+        while True:
+            with suppress(NodeClosed):
+                return await getattr(node.state, verb)(*args)
+            await asyncio.sleep(0)
+
+    async with Node(tmp_path / "data", state=shop(ATOMIC if outbox else "")()) as node:
+        await node.state.greet(0)
+    node = Node(tmp_path / "data", state=shop(ATOMIC, *outbox)())
+    calls = asyncio.gather(at_once("fail"), at_once("greet", 1), return_exceptions=True)
+    async with node:
+        assert list(map(type, await calls)) == [CommandFailed, type(None)]
+        assert node.state.tries == 0
+
+
+@pytest.mark.medium
+async def test_single_member_with_clients_needs_a_version_for_a_new_outbox(shop: Any, tmp_path: Path) -> None:
+    first = shop()
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        client = await made.client(state=first())
+        await client.state.greet(0)
+        await until(lambda: made.members[0]._machine.access().tables.table("clients"))
+        await made.members[0].close()
+        with pytest.raises(RaftError, match="greet uses the new Outbox mails"):
+            await made.server(0, state=shop("", OUTBOX, PUT)())
+        member = await made.server(0, state=shop(", version=2", OUTBOX, PUT, BEFORE)())
+        await member.state.greet(1)
+        await client.state.greet(2)
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 import logging
 
 from raftfast.errors import ProgramMismatch
-from raftfast.runtime.facts import NodeFacts
 from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.state.atomic.old_values import refused_values, shared_places
 from raftfast.typed.state.program import Program
@@ -14,10 +13,9 @@ from .command_code import users_in_force, users_of
 _log = logging.getLogger("raftfast.node")
 
 
-def check_deploy(state: State, tables: Tables, facts: NodeFacts) -> None:
+def check_deploy(state: State, tables: Tables, agrees_at_once: bool) -> None:
     """Raises ProgramMismatch. Call it once the member has caught up, and before it publishes its program."""
     inner = state._inner
-    agrees_at_once = len(facts.members) == 1 and not facts.config.agreement_delay
     if inner.schema.agreed is not None and not agrees_at_once:
         _check_outboxes(state, tables, inner.schema.agreed)
     if inner.plan.is_atomic and not (inner.schema.is_atomic or inner.is_new):
@@ -32,7 +30,7 @@ def _check_outboxes(state: State, tables: Tables, agreed: Program) -> None:
             version = max(plan.version, agreed.version + 1)
             raise ProgramMismatch(
                 f"{plan.name}.{min(verbs)} uses the new Outbox {name}, which would lose its jobs until all members "
-                f"have it: give the class version={version}, and keep the old method with "
+                f"and clients have it: give the class version={version}, and keep the old method with "
                 f"@{min(verbs)}.before({version}); see docs/updating.md"
             )
     for name in sorted(set(agreed.outboxes) - plan.outboxes.keys()):

@@ -36,8 +36,8 @@ class CommandFailures:
         self._seen.add(seen)
         if (verb, place := _place_of(error)) not in self._logged:
             self._logged.add((verb, place))
-            kept = "Its earlier changes stay, unless the class has atomic=True"
-            effect = "It has changed nothing" if self._inner.schema.is_atomic else kept
+            why = "because the class is not atomic yet" if plan.is_atomic else "unless the class has atomic=True"
+            effect = "It has changed nothing" if self._inner.schema.is_atomic else f"Its earlier changes stay, {why}"
             text = "the command %s.%s has raised %s %s. %s. If the error is intended, declare it with raises="
             _log.warning(text, plan.name, verb, type(error).__name__, place, effect)
 

@@ -50,10 +50,15 @@ class ClientPrograms:
         """Whether the last call of `delay` has returned True."""
         return self._delayed_since is not None
 
+    @property
+    def would_delay(self) -> bool:
+        """Whether an agreement that became due now would have to wait."""
+        digests = self._facts.client_programs().union(*map(self._listed, self._facts.members))
+        return bool(self._facts.config.client_grace) and not digests <= {self._own}
+
     def delay(self, *, is_due: bool) -> bool:
         """Returns whether an agreement must wait for clients. `is_due` says whether the members are ready for one."""
-        digests = self._facts.client_programs().union(*map(self._listed, self._facts.members))
-        if not is_due or digests <= {self._own}:
+        if not (is_due and self.would_delay):
             self._delayed_since = None
             return False
         now = self._facts.clock()

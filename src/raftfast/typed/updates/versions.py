@@ -56,11 +56,12 @@ class Versions:
         facts: NodeFacts,
         state: State,
         code_writes: Callable[[], list[Write]] = list,
-        check_deploy: Callable[[], object] = bool,
+        check_deploy: Callable[[bool], object] = bool,
     ) -> None:
         """Starts publishing the program of `state`. `code_writes` is that of its `Router`.
 
-        `check_deploy` is called once before that, and may refuse the start with InvariantViolation.
+        `check_deploy` is called once before that, and may refuse the start with InvariantViolation. It gets whether the
+        agreement comes before the first call.
         """
         self._check_deploy = check_deploy
         self._code_writes = code_writes
@@ -83,8 +84,9 @@ class Versions:
         self._names: dict[str, str | None] = {}
         """The names of the programs by member id, and that of the agreed one. Emptied if one has changed."""
         self._logged: Programs | None = None
-        self._has_checked = False
-        """Whether `_check_deploy` has passed. Later it must not stop the node, because all members would stop."""
+        self._checked = asyncio.Event()
+        """Is set once `_check_deploy` has passed. Later it must not stop the node, because all members would stop."""
+        facts.closing.add_done_callback(lambda _: self._checked.set())
         self._has_warned = False
         """Whether the log has said that commands are not atomic yet."""
         tables.listen(VERSIONS, self._changed, facts.closing)
@@ -112,6 +114,14 @@ class Versions:
     def _is_alone(self) -> bool:
         return len(self._facts.members) == 1
 
+    @property
+    def _is_about_to_switch(self) -> bool:
+        """Whether this is a single member whose start will make commands atomic, or give them an `Outbox`."""
+        agreed, own = self._schema.agreed, self._own
+        if self._checked.is_set() or agreed is None or self._facts.is_client or not self._is_alone:
+            return False
+        return own.is_atomic != agreed.is_atomic or not agreed.fields.keys() >= set(own.outboxes)
+
     def _describe_own(self) -> None:
         self._own = self._schema.program
         self._text = self._own.text()
@@ -129,7 +139,7 @@ class Versions:
 
     async def encode(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Returns a command as all members can read it. Raises Rejected if it uses something that one of them lacks."""
-        if self._schema.agreed is not None and not self._recording.locked():
+        if self._schema.agreed is not None and not (self._recording.locked() or self._is_about_to_switch):
             with suppress(Lacking):
                 return self._encode(spec, args, kwargs)
         with self._tables.waiting_calls.waiting(self._facts):
@@ -137,6 +147,11 @@ class Versions:
 
     async def _encode_once_agreed(self, spec: CommandSpec, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         give_up_at = self._facts.clock() + self._facts.config.proposal_timeout + 2 * _RETRY_SECONDS
+        if self._is_about_to_switch:
+            try:
+                await asyncio.wait_for(self._checked.wait(), self._facts.config.proposal_timeout)
+            except TimeoutError:
+                raise Dropped("the command was not sent: the node is still starting") from None
         if self._recording.locked():
             async with self._recording:
                 pass
@@ -310,9 +325,9 @@ class Versions:
         Raises InvariantViolation if a program with commands adds a field that stored records can't get, or if a
         member's program lacks one that they have.
         """
-        if not (self._has_checked or self._facts.is_client):
-            self._check_deploy()
-            self._has_checked = True
+        if not (self._checked.is_set() or self._facts.is_client):
+            self._check_deploy(self._is_alone and not (self._facts.config.agreement_delay or self._clients.would_delay))
+            self._checked.set()
         if self._schema.agreed is not None and not self._is_done():
             try:
                 self._schema.check_additions(self._schema.agreed)
