@@ -33,7 +33,7 @@ class Mail:
     {mail}
 
 class Shop(raftfast.State{keywords}):
-    orders: raftfast.LargeDict[int, Order]
+    orders: {orders}[int, Order]
     waiting: list[Order]
     tries: int = 0
     {outbox}
@@ -77,8 +77,16 @@ ATOMIC = ", atomic=True"
 def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
     releases = Releases(tmp_path, monkeypatch)
 
-    def load(keywords: str = "", outbox: str = "", greet: str = "pass", more: str = "", mail: str = "") -> Any:
-        return releases.load(SHOP.format(keywords=keywords, outbox=outbox, greet=greet, more=more, mail=mail)).Shop
+    def load(
+        keywords: str = "",
+        outbox: str = "",
+        greet: str = "pass",
+        more: str = "",
+        mail: str = "",
+        orders: str = "raftfast.LargeDict",
+    ) -> Any:
+        source = SHOP.format(keywords=keywords, outbox=outbox, greet=greet, more=more, mail=mail, orders=orders)
+        return releases.load(source).Shop
 
     return load
 
@@ -204,6 +212,22 @@ async def test_call_during_the_start_of_a_single_node_follows_the_agreement(
     async with node:
         assert list(map(type, await calls)) == [CommandFailed, type(None)]
         assert node.state.tries == 0
+
+
+@pytest.mark.medium
+async def test_large_dict_becomes_a_dict_only_after_commands_have_ceased_to_be_atomic(
+    shop: Any, tmp_path: Path
+) -> None:
+    async with Node(tmp_path / "n", state=shop(ATOMIC)()) as node:
+        await node.state.place(1, "")
+    delayed = Config(agreement_delay=60)
+    with pytest.raises(RaftError, match="first deploy a release that only removes atomic=True"):
+        async with Node(tmp_path / "n", state=shop(orders="dict")(), config=delayed):
+            pass
+    for kind, config in ((shop(), Config()), (shop(orders="dict"), delayed)):
+        async with Node(tmp_path / "n", state=kind(), config=config) as node:
+            assert not await is_atomic(node)
+            assert list(node.state.orders) == [1]
 
 
 @pytest.mark.medium

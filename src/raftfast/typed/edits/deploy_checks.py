@@ -1,4 +1,4 @@
-"""Refuses the start of a member whose deploy would lose jobs of an `Outbox`, or split a stored object."""
+"""Refuses the start of a member whose deploy would lose jobs of an `Outbox`, split a stored object, or diverge."""
 
 import logging
 
@@ -7,6 +7,7 @@ from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.state.atomic.old_values import refused_values, shared_places
 from raftfast.typed.state.program import Program
 from raftfast.typed.state.state import State
+from raftfast.typed.state.unstored import is_plain_dict
 
 from .command_code import users_in_force, users_of
 
@@ -18,6 +19,7 @@ def check_deploy(state: State, tables: Tables, agrees_at_once: bool) -> None:
     inner = state._inner
     if inner.schema.agreed is not None and not agrees_at_once:
         _check_outboxes(state, tables, inner.schema.agreed)
+        _check_dicts(state, inner.schema.agreed)
     if inner.plan.is_atomic and not (inner.schema.is_atomic or inner.is_new):
         _check_stored_values(state)
 
@@ -38,6 +40,17 @@ def _check_outboxes(state: State, tables: Tables, agreed: Program) -> None:
             raise ProgramMismatch(
                 f"{plan.name} lacks the Outbox {name}, to which {min(verbs)} still adds jobs on other members: first "
                 "deploy a release that keeps the Outbox, but does not use it; see docs/updating.md"
+            )
+
+
+def _check_dicts(state: State, agreed: Program) -> None:
+    """An atomic command checks and limits each row of a `LargeDict`, but a dict as a whole."""
+    plan = state._inner.plan
+    for name in plan.fields if agreed.is_atomic else ():
+        if name in agreed.fields and is_plain_dict(plan, name):
+            raise ProgramMismatch(
+                f"{plan.name}.{name} is a dict, but the cluster still runs atomic commands: first deploy a release "
+                "that only removes atomic=True, and keeps the LargeDict; see docs/updating.md"
             )
 
 
