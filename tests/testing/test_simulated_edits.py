@@ -8,6 +8,7 @@ from raftfast.core.member.doubt import Doubt
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.runtime.divergence import referee
 from raftfast.runtime.divergence.edits import Edits as Holds
+from raftfast.runtime.divergence.unconfirmed import Unconfirmed
 from raftfast.runtime.divergence.witnesses import Witnesses
 from raftfast.testing import SimulationFailure
 from scenarios.edits import EPISODES, Edits
@@ -32,8 +33,13 @@ def assert_fails(episode: str, reason: str = "callers were told") -> None:
 
 
 def test_run_fails_if_outcomes_are_not_compared(monkeypatch) -> None:
-    monkeypatch.setattr(Witnesses, "_outcome", lambda self, results: b"same")
+    monkeypatch.setattr(Witnesses, "_outcome", lambda self, results, as_agreed=False: b"same")
     assert_fails("change")
+
+
+def test_run_fails_if_equal_states_excuse_each_result(monkeypatch) -> None:
+    monkeypatch.setattr(Unconfirmed, "is_proven", True)
+    assert_fails("change_is_erased", "erased effect")
 
 
 def test_run_fails_if_reads_do_not_wait(monkeypatch) -> None:

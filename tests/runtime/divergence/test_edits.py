@@ -417,6 +417,97 @@ async def test_call_that_fails_on_one_side_raises_although_a_later_call_erases_t
         assert isinstance((await asyncio.gather(*calls, return_exceptions=True))[0], UnknownOutcome)
 
 
+LOCK = """
+    holder: str = ""
+
+    @raftfast.command
+    def take(self, name: str) -> str | None:
+        if self.holder or name == %r:
+            return None
+        self.holder = name
+        return "token"
+
+    @raftfast.command
+    def free(self) -> str:
+        former, self.holder = self.holder, ""
+        return former%s
+"""
+
+
+async def test_other_result_raises_although_a_later_call_erases_its_effect(release, tmp_path) -> None:
+    first = release("first", LOCK % ("boss", ""))
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        node = await update(made, 0, release("first", LOCK % ("nobody", "")))
+        taken, _ = await asyncio.gather(node.state.take("boss"), node.state.free(), return_exceptions=True)
+        assert isinstance(taken, UnknownOutcome)
+        assert not repairs(made)
+
+
+async def test_changed_result_raises_if_it_may_show_the_effect_of_another_edit(release, tmp_path) -> None:
+    first = release("first", LOCK % ("boss", ""))
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=release("first", LOCK % ("nobody", ' + "!"'))())
+        assert await made.members[0].state.take("boss") is None
+        with pytest.raises(UnknownOutcome, match="another answer"):
+            await client.state.free()
+
+
+async def test_changed_result_raises_in_an_atomic_class(tmp_path, monkeypatch) -> None:
+    """The first call fails with only the old code, which undoes it. The second one shows that, and erases it."""
+    releases = Releases(tmp_path, monkeypatch)
+    text = NOTES.replace("version={version}", "atomic=True").replace("dict[", "raftfast.LargeDict[")
+    body = "old = self.notes.get(key); self.notes[key] = text; return %s"
+    first, fix = (
+        releases.load(text.format(body=body % result, more="")).Notes
+        for result in ("1 // len(text)", "None if old is None else 0")
+    )
+    async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        client = await made.client(state=fix())
+        with pytest.raises(CommandFailed):
+            await made.members[0].state.note("key", "")
+        with pytest.raises(UnknownOutcome, match="another answer"):
+            await client.state.note("key", "x")
+
+
+async def test_changed_result_counts_again_after_an_edit_of_an_effect(release, tmp_path) -> None:
+    first, upper = release("first"), release("upper")
+    async with site(tmp_path, 1, each=lambda: {"state": upper()}) as made:
+        await begin(made)
+        client = await made.client(state=release("result")())
+        node = await update(made, 0, first)
+        await until(lambda: is_plain(node) and run_of(client)._code.in_force.has_same_effects())
+        await until(lambda: not client._member().sessions.unconfirmed[0])
+        assert await client.state.note("second", "text") == 4
+
+
+async def test_edit_that_returns_a_new_field_of_a_stored_record_fails_no_call(release, tmp_path) -> None:
+    more = """
+    rows: list["Row"]
+
+    @raftfast.command
+    def add(self) -> "Row":
+        self.rows.append(Row(%s))
+        return self.rows[-1]
+
+import dataclasses
+
+@dataclasses.dataclass
+class Row:
+    size: int
+    %s
+"""
+    first, second = release("first", more % ("1", "")), release("first", more % ("1, 'me'", "owner: str = ''"))
+    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await begin(made)
+        for number in range(2):
+            await update(made, number, second)
+            assert [(await node.state.add()).size for node in made.members] == [1] * 3
+        assert not repairs(made)
+
+
 async def test_read_raises_if_no_comparison_confirms_it(release, tmp_path, monkeypatch) -> None:
     first = release("first")
     async with site(tmp_path, 1, each=lambda: {"state": first()}) as made:

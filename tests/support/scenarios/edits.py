@@ -38,6 +38,9 @@ __all__ = ["EPISODES", "Edits"]
 _CHANGED = b"r0 "
 """The calls that a real change gives another meaning. All calls of registers belong to the edited command."""
 
+_TAKE, _FREE = b"rtake ", b"rfree "
+"""The first leaves its meaning in the state, and the second erases that. Both return it."""
+
 _LETTERS = "abcdefghijklmnopqrstuvwxyz"
 
 
@@ -60,6 +63,8 @@ class History(Registers):
     """
 
     letters = ""
+    taken = ""
+    """The meaning of the last `_TAKE`, unless a `_FREE` has followed."""
     node: _Edited | None = None
 
     def apply(self, index: int, command: bytes) -> bytes | None:
@@ -70,6 +75,8 @@ class History(Registers):
         if self.node is not None and command.startswith(_CHANGED):
             self.node.simulation.in_force[len(self.letters)] = self.meanings
             self.letters += self.node.running.meaning
+        elif self.node is not None and command.startswith((_TAKE, _FREE)):
+            self.taken = self.node.running.meaning if command.startswith(_TAKE) else ""
         elif self.node is not None and self.values.get(b"code") != before:
             self.node.code.on_change(before is not None)
         elif self.node is not None and self.values.get(b"absent") != absent:
@@ -82,17 +89,20 @@ class History(Registers):
         return self.values.get(b"code", b"0 a").split()[1].decode()
 
     def snapshot(self) -> Iterable[bytes]:
-        return [self.letters.encode() + b"\n", *super().snapshot()]
+        return [f"{self.letters} {self.taken}\n".encode(), *super().snapshot()]
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         letters, _, rest = b"".join(pieces).partition(b"\n")
-        self.letters = letters.decode()
+        self.letters, _, self.taken = letters.decode().partition(" ")
         super().restore([rest])
         if self.node is not None:
             self.node.code.on_change(False)
 
     def compared_state(self) -> tuple[str, list[bytes]]:
-        return "1" if self.node is None else self.node.running.form, [self.letters.encode()]
+        return "1" if self.node is None else self.node.running.form, [
+            self.letters.encode(),
+            self.taken.upper().encode(),
+        ]
 
 
 def _registers_of(history: Any) -> bytes:
@@ -116,6 +126,9 @@ class _Code(Code, CodeInForce):
 
     def other_commands(self) -> list[str]:
         return ["write"] if self.exists() and int(self._values()[b"code"].split()[0]) != self._release.number else []
+
+    def has_same_effects(self) -> bool:
+        return not self.exists() or self._node.history.meanings.endswith(self._release.meaning)
 
     def has_other_calls(self, commands: Sequence[bytes]) -> bool:
         return bool(self.other_commands()) and any(each.partition(b" ")[2].startswith(b"r") for each in commands)
@@ -173,13 +186,15 @@ class _Edited(SimulatedNode):
 
     def _apply(self, machine: Any, index: int, command: bytes) -> bytes:
         """Adds the history to the answer, once the usual checks have seen it."""
+        taken = machine.inner.taken
         answer: bytes = type(machine).apply(machine, index, command)
         if not command.partition(b" ")[2].startswith(b"r"):
             return answer + b"|0"
         is_hidden = self.simulation.hides_changes and command.partition(b" ")[2].startswith(_CHANGED)
         letters = "" if is_hidden else machine.inner.letters
         self.simulation.histories[zlib.crc32(letters.encode())] = letters
-        return b"%b|%d%b" % (answer, zlib.crc32(letters.encode()), self.running.result)
+        taken = (machine.inner.taken or taken) if command.partition(b" ")[2].startswith((_TAKE, _FREE)) else ""
+        return b"%b|%d%b %b" % (answer, zlib.crc32(letters.encode()), self.running.result, taken.encode())
 
     def _compare(self, files: _Files, watch: CodeWatch | None) -> None:
         self.comparison = Comparison(self.driver, self._send, self.code, files, self.simulation.pace, self.later, watch)
@@ -287,6 +302,8 @@ class Edits(ClientSimulation):
         config = (
             Config(node_timeout=1.0) if {"rewrite_on_slow_links", "rewrite_catches_up"} & {*self._episodes} else None
         )
+        if "change_is_erased" in self._episodes:  # a witness must have kept the results
+            config = Config(node_timeout=1.0)
         if "change_with_learners" in self._episodes:
             config = Config(node_timeout=1.0, max_voters=max(2, nodes - 2))
         machine = {"state_machine": History, "command": default_command, "digest": _registers_of}
@@ -341,7 +358,10 @@ class Edits(ClientSimulation):
 
     def _on_answer(self, operation: Operation, result: bytes | None) -> None:
         if result is not None:
-            result, _, checksum = result.rpartition(b"|")
+            result, _, added = result.rpartition(b"|")
+            checksum, _, taken = added.partition(b" ")
+            if taken and not operation.node.history.meanings.endswith(taken.decode()):
+                self.fail(f"the answer to operation {operation.number} shows an erased effect that was not in force")
             self._check(self.histories[int(checksum.rstrip(b"!"))], f"the answer to operation {operation.number}")
         self._acknowledged(operation, result)
 
@@ -689,6 +709,20 @@ class Edits(ClientSimulation):
         if 2 * len(most) > len(self._voter_ids) > 2 and node in most and node.code.other_commands():
             self.fail(f"node {node.number} is ready before the code of most voters is in force")
 
+    def change_is_erased(self) -> None:
+        """A changed call has another effect and result, and the next call erases that effect before a comparison."""
+        voters = self._voters()
+        if len(voters) < 3:
+            return
+        release = self._make_release(is_change=True)
+        self._update_or_rest(voters[0], release)
+        for _ in range(12):
+            for command in _TAKE, _FREE:
+                self.propose(self.rng.choice(voters[:2]), command + b"1")
+                self.run_for(self._timeout * self.rng.choice((0, 0.001, 0.02)))
+            self.run_until(lambda: not self.workload.open, 5 * self._timeout)
+        self.run_until(lambda: not self.workload.open, 20 * self._timeout)
+
     def change_and_restart(self) -> None:
         """Members that have applied calls with the wrong code restart, and then outnumber the right one."""
         voters = self._voters()
@@ -789,6 +823,7 @@ EPISODES = (
     "rewrite_with_a_dead_voter",
     "rewrite_loses_a_voter",
     "change",
+    "change_is_erased",
     "change_and_restart",
     "change_and_power_cut",
     "change_loses_the_last_old_voter",

@@ -137,6 +137,8 @@ class HeldAnswer:
     sessions: SessionTable
     """Stands for the state that has given the answers. An install replaces both."""
     since: float
+    may_differ: bool
+    """Whether that state is known to have had only the right effects, so that another result may count."""
     needs_state: bool = False
     """Whether no other member can tell its outcome, so that only a comparison of states can confirm it."""
 

@@ -98,9 +98,7 @@ class Edits:
         return self._has_reads or self._clock() < self._wished_at + self._config.node_timeout
 
     def _on_change(self, is_switch: bool) -> None:
-        """A switch leaves all states unconfirmed, because no voter with the new code may have the right one yet."""
-        if is_switch:
-            self._own.add(self._member.applier.entry_index)
+        self._own.on_change(is_switch=is_switch)
         if self._code.exists():
             self._set_hooks(is_on=True)  # after a restore, the session table is still the old one
             self._update_start()
@@ -167,7 +165,7 @@ class Edits:
         self._has_reads &= bool(member.barriers.confirmed_reads)
         may_not_wait |= self._needs_witness and (has_calls or self._has_reads)
         is_urgent = may_not_wait or member.doubt.start_waits_for or (self._has_reads and now > self._reads_urgent_at)
-        needs_verdict = is_urgent or is_pending or has_calls or self._has_reads
+        needs_verdict = is_urgent or is_pending or has_calls or self._has_reads or own.awaits_proof
         if needs_verdict and now > self._wished_at + self._config.heartbeat_interval / 2:
             self._ask(is_urgent=bool(is_urgent) and not own.is_wrong)
         may_need_verdict = member.installing or (own.first and not self._code.other_commands())  # a client has no tick

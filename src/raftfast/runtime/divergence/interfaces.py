@@ -45,6 +45,10 @@ class CodeInForce:
         """Returns the names of the commands for which this process has other code."""
         return ()
 
+    def has_same_effects(self) -> bool:
+        """Returns whether the source proves that `other_commands` differ at most in what they return."""
+        return not self.other_commands()
+
     def has_other_calls(self, commands: Sequence[bytes]) -> bool:
         """Returns whether these have a call of `other_commands`."""
         return False
@@ -53,13 +57,9 @@ class CodeInForce:
         """Returns False if no edit can change the answers to an entry."""
         return True
 
-    def outcome_of(self, answer: bytes) -> bytes:
-        """Returns the part of an answer that no harmless edit changes."""
+    def outcome_of(self, answer: bytes, *, as_agreed: bool = False) -> bytes:
+        """Returns the part of an answer that no rewrite changes. `as_agreed` leaves out the new fields of records."""
         return answer
-
-    def is_error(self, answer: bytes) -> bool:
-        """Returns whether an answer stands for an error that its command declares."""
-        return False
 
     def put(self) -> None:
         """Begins to switch to the code of this process. Like the other writes, it may fail in silence."""

@@ -24,6 +24,10 @@ class Unconfirmed:
         """Whether this process's code has given another state than the code in force."""
         self._wrong: object = None
         """The session table of a state that is known to be wrong."""
+        self._had_same_effects = True
+        """At the last call of `on_change`."""
+        self._unproven: tuple[object, int] = None, 0
+        """A session table, and the result of `_last_unproven` for it."""
 
     @property
     def first(self) -> int:
@@ -62,6 +66,38 @@ class Unconfirmed:
         """Returns whether the state after this entry is that of the cluster."""
         return not (self.is_recording or 0 < self.first <= index)
 
+    @property
+    def is_proven(self) -> bool:
+        """Whether the source proves that each unconfirmed entry has had the right effect.
+
+        A comparison can't show that, because a later call may erase a difference.
+        """
+        return self._last_unproven() < self.first
+
+    @property
+    def awaits_proof(self) -> bool:
+        """Whether `is_proven` is false only because of entries that a comparison would confirm."""
+        code = self._code
+        return bool(self.first and code.other_commands() and code.has_same_effects() and not self.is_proven)
+
+    def _last_unproven(self) -> int:
+        sessions = self._member.sessions
+        if self._unproven[0] is not sessions:  # a snapshot does not tell which code has applied its entries
+            self._unproven = sessions, sessions.unconfirmed[1]
+        return self._unproven[1]
+
+    def on_change(self, *, is_switch: bool) -> None:
+        """A switch leaves all states unconfirmed, because no voter with the new code may have the right one yet.
+
+        Until one has, a call may mean what either code does.
+        """
+        index = self._member.applier.entry_index
+        if not self._had_same_effects:  # one switch may cause several calls
+            self._unproven = self._member.sessions, max(self._last_unproven(), index)
+        self._had_same_effects = self._code.has_same_effects()
+        if is_switch:
+            self.add(index)
+
     def on_commands(self, index: int, commands: Sequence[bytes]) -> None:
         """Is `Applier.on_commands`."""
         code = self._code
@@ -71,7 +107,9 @@ class Unconfirmed:
     def add(self, index: int) -> None:
         """Notes an entry that may have had a wrong effect."""
         if index > self._member.doubt.confirmed_at:
-            self._member.sessions.unconfirmed = self.first or index, index
+            sessions, unproven = self._member.sessions, self._last_unproven()
+            self._unproven = sessions, unproven if self._code.has_same_effects() else index
+            sessions.unconfirmed = self.first or index, index
 
     def confirm(self, index: int) -> None:
         """Notes that the state was right after this entry."""

@@ -28,10 +28,8 @@ _REPORT = 17
 
 _UNKNOWN = b"?"
 
-_KINDS = b":"
-"""Begins the last field of a report, which has a letter for each result. raftfast 0.19 sends another word there."""
-
-_FAILED, _TRUE, _FALSE, _VALUE = b"etfv"
+_AGREED = b"agreed"
+"""Ends a report if no result has a field that the agreed program lacks."""
 
 _OTHER_CODE = "this process runs other code for a command than most voters"
 _OTHER_STATE = "has got another state"
@@ -82,7 +80,8 @@ class Witnesses:
         is_own = type(proposal.token) is batch.Batch and proposal.sequence > 0
         if not is_own or self._own.is_right_at(index) or not self._code.in_force.may_have_calls(proposal.entry):
             return False
-        self._held.append(HeldAnswer(proposal.key, proposal.token, results, index, member.sessions, self._clock()))
+        now, may_differ = self._clock(), self._own.is_proven
+        self._held.append(HeldAnswer(proposal.key, proposal.token, results, index, member.sessions, now, may_differ))
         self._ask_soon(_Question(proposal.key, index, proposal.count))
         if member.raft.is_leader and isinstance(member.state_machine, LeveledMachine):
             member.state_machine.announce()  # the witness must learn of the commit
@@ -152,42 +151,35 @@ class Witnesses:
             self._driver.world.answer(member.answers)
 
     def _on_reports(self, node_id: str, lines: Iterable[list[bytes]]) -> None:
-        reports = {key: (outcome, kinds) for key, outcome, kinds in lines}
+        reports = {key: (outcome, as_agreed) for key, outcome, as_agreed in lines}
         self._witness = node_id
         for key in [each for each in reports if each in self._relayed]:
             self._send(self._relayed.pop(key)[0], Module(OUTCOMES, _REPORT, b" ".join((key, *reports[key]))))
-        # Later calls may erase a difference before the states are compared. So equal states excuse another result only
-        # if nothing suggests that the call has had another effect.
-        has_differed = self._own.has_differed or self._code.in_force.has_differed()
         same, other = set(), set()
         for held in self._held:
             if held.key in reports:
-                outcome, kinds = reports[held.key]
+                outcome, as_agreed = reports[held.key]
                 results = held.results or [None] * held.token.count
                 own = self._outcome(results)
                 if _UNKNOWN != own == outcome:
                     same.add(held)
-                elif _UNKNOWN not in (own, outcome) and (has_differed or _contradict(self._kinds(results), kinds)):
-                    other.add(held)
-                else:
+                elif (
+                    held.may_differ
+                    or _UNKNOWN in (own, outcome)
+                    or self._outcome(results, as_agreed=True) in (outcome, as_agreed)
+                ):
                     held.needs_state = True
+                else:
+                    other.add(held)
         self._end(same.__contains__, None)
         self._end(other.__contains__, "has got another answer")
 
-    def _kinds(self, results: Sequence[Any]) -> bytes:
-        def kind_of(result: Any) -> int:
-            if isinstance(result, bytes) and not self._code.in_force.is_error(result):
-                return {b"true": _TRUE, b"false": _FALSE}.get(result, _VALUE)
-            return _VALUE if result is None else _FAILED
-
-        return _KINDS + bytes(map(kind_of, results))
-
-    def _outcome(self, results: Sequence[Any]) -> bytes:
+    def _outcome(self, results: Sequence[Any], *, as_agreed: bool = False) -> bytes:
         """The session table keeps no text of an error, so all failures are equal."""
         if any(isinstance(each, UnknownOutcome) for each in results):
             return _UNKNOWN
         outcome_of = self._code.in_force.outcome_of
-        parts = [outcome_of(each) if isinstance(each, bytes) else each is None for each in results]
+        parts = [outcome_of(each, as_agreed=as_agreed) if isinstance(each, bytes) else each is None for each in results]
         return hash_of([repr(parts).encode()]).encode()
 
     # ------------------------------------------------------------------ the witness
@@ -227,15 +219,20 @@ class Witnesses:
             is_applied = question.at <= member.raft.last_applied and not member.installing
             is_right = question.at > own.checked_until and own.is_right_at(question.at)
             if is_applied and is_right and self.is_kept(question.at):
-                results = self._stored_results(question)
-                found = (_UNKNOWN, _KINDS) if results is None else (self._outcome(results), self._kinds(results))
-                lines.setdefault(link, []).append(b" ".join((question.key, *found)))
+                lines.setdefault(link, []).append(b" ".join((question.key, *self._stored_outcomes(question))))
             elif since > long_ago and not is_applied:
                 continue
             del self._waiting[link, question]  # without a report, the asker repeats it
         member.applier.on_step = self.report if self._waiting else None
         for link, reports in lines.items():
             self._send(link, Module(OUTCOMES, _REPORT, b"\n".join(reports)))
+
+    def _stored_outcomes(self, question: _Question) -> tuple[bytes, bytes]:
+        if (results := self._stored_results(question)) is None:
+            return _UNKNOWN, _AGREED
+        outcome = self._outcome(results)
+        as_agreed = outcome if self._code.is_agreed() else self._outcome(results, as_agreed=True)
+        return outcome, _AGREED if as_agreed == outcome else as_agreed
 
     def _stored_results(self, question: _Question) -> Sequence[Any] | None:
         known = self._member.sessions.status_of(question.key[:40].decode(), int(question.key[41:]))
@@ -247,9 +244,3 @@ class Witnesses:
             return batch.unpack_results(known.result, question.size)
         except ValueError:  # the question has another number of commands than the entry
             return None
-
-
-def _contradict(own: bytes, reported: bytes) -> bool:
-    """Returns whether a call has failed on one side only, or has returned True on one and False on the other."""
-    pairs = {frozenset(pair) for pair in zip(own, reported, strict=False) if pair[0] != pair[1]}
-    return reported.startswith(_KINDS) and any(_FAILED in pair or _VALUE not in pair for pair in pairs)

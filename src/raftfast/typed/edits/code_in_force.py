@@ -15,10 +15,13 @@ from raftfast.typed.containers.tables.tables import Tables, Write
 from raftfast.typed.machine.program_tables import CODE
 from raftfast.typed.machine.router import OWN, Router
 from raftfast.typed.state.own_errors import MARK
+from raftfast.typed.state.program import Program, new_record_fields
 from raftfast.typed.state.state import State
 
 _SOURCE, _SWITCH, _DIFFERENCE, _ABSENT = "source", "switch", "difference", "absent"
 """The keys. A switch writes the first two."""
+
+_Edited = Callable[[Any, int], dict[str, bool]]
 
 
 def source_in_force(tables: Tables) -> Any:
@@ -30,10 +33,11 @@ def source_in_force(tables: Tables) -> Any:
 class CodeTable(CodeInForce):
     """One process's view of that table."""
 
-    def __init__(self, router: Router, state: State, text: str, edited: Callable[[Any, int], list[str]]) -> None:
+    def __init__(self, router: Router, state: State, text: str, edited: _Edited) -> None:
         """`text` is the JSON `[version, {command: digests of its source}, ...]`.
 
-        `edited` gets such a list and the agreed version, and returns the commands that this process has otherwise.
+        `edited` gets such a list and the agreed version, and returns the commands that this process has otherwise,
+        each with whether it differs only in what it returns.
         """
         self._router = router
         self._tables = router.tables
@@ -43,10 +47,11 @@ class CodeTable(CodeInForce):
         self.source = hash_of([text.encode()])
         self._seen: tuple[str, int] | None = None
         self._switch = 0
-        self._names: list[str] = []
+        self._names: dict[str, bool] = {}
         self._prefixes: tuple[bytes, ...] = ()
         self._lacks_commands = True
         self._absent: dict[str, int] = {}
+        self._new_fields: tuple[Program | None, set[str]] = None, set()
         self._writes: dict[str, asyncio.Task[None]] = {}
         router.on_code = self._read
         router.code_writes = self._writes_of_agreement
@@ -58,10 +63,10 @@ class CodeTable(CodeInForce):
         seen = None if row is None or agreed is None else (row.text, agreed.version)
         if seen != self._seen:
             self._seen = seen
-            self._names = []
+            self._names = {}
             self._lacks_commands = True
             if seen is not None and (found := json.loads(seen[0]))[0] >= seen[1]:  # or it lacks the agreed methods
-                self._names = [] if seen[0] == self._text else self._edited(found, seen[1])
+                self._names = {} if seen[0] == self._text else self._edited(found, seen[1])
                 self._lacks_commands = not self._inner.plan.methods.keys() <= found[1].keys()
             self._prefixes = tuple(OWN + f"{name} ".encode() for name in self._names)
         row = self._tables.table(CODE).get(_ABSENT)
@@ -73,7 +78,11 @@ class CodeTable(CodeInForce):
         return self._seen is not None
 
     def other_commands(self) -> Sequence[str]:
-        return self._names
+        return list(self._names)
+
+    def has_same_effects(self) -> bool:
+        """A result may raise with only one code, and an atomic command then has no effect."""
+        return not self._names or (all(self._names.values()) and not self._inner.schema.is_atomic)
 
     def has_other_calls(self, commands: Sequence[bytes]) -> bool:
         return any(command.startswith(self._prefixes) for command in commands)
@@ -81,16 +90,22 @@ class CodeTable(CodeInForce):
     def may_have_calls(self, entry: bytes) -> bool:
         return OWN in entry
 
-    def outcome_of(self, answer: bytes) -> bytes:
+    def outcome_of(self, answer: bytes, *, as_agreed: bool = False) -> bytes:
         """Leaves out the order of keys, and all of a declared error but its class."""
+        new = self._fields_not_agreed() if as_agreed else ()
+        hook = (lambda record: {key: each for key, each in record.items() if key not in new}) if new else None
         try:
-            found = json.loads(answer[len(MARK) :])[1][0] if self.is_error(answer) else [json.loads(answer)]
+            is_error = answer.startswith(MARK)
+            found = json.loads(answer[len(MARK) :])[1][0] if is_error else [json.loads(answer, object_hook=hook)]
             return json.dumps(found, sort_keys=True).encode()
         except ValueError, RecursionError:
             return answer
 
-    def is_error(self, answer: bytes) -> bool:
-        return answer.startswith(MARK)
+    def _fields_not_agreed(self) -> set[str]:
+        schema = self._inner.schema
+        if schema.agreed is not None and schema.agreed is not self._new_fields[0]:
+            self._new_fields = schema.agreed, new_record_fields(schema.program, schema.agreed)
+        return self._new_fields[1]
 
     def has_differed(self) -> bool:
         return self._tables.table(CODE).get(_DIFFERENCE) is not None

@@ -27,6 +27,9 @@ _Keys = Callable[[], Sequence[bytes]]
 _SOURCE, _CONSTANTS, _KEY, _ORDERS = "its source", "its constants", "its key", "its orders"
 """The entries in the record of a method."""
 
+_EFFECT = "its effect"
+"""A further one in the table CODE."""
+
 _PARTS, _PYTHON, _REPLAY = "all parts", "the Python", "the replay"
 """Stand among the commands of a record. Each has a blank, so that it is no command's name."""
 
@@ -45,6 +48,8 @@ class _Method(NamedTuple):
     """The values of its constants in this process. They may be secrets, which neither the log nor a client may get."""
     orders: dict[str, list[str]]
     """Its `enum_orders`."""
+    effect: str
+    """A digest of all that may change the state. Two bodies with the same one differ at most in what they return."""
 
     def record(self, key: bytes) -> dict[str, Any]:
         found: dict[str, Any] = {_SOURCE: f"{self.source:x}"}
@@ -107,11 +112,16 @@ def _read(state: State) -> _Commands:
     for name, command in commands.items():
         for version, (function, _) in command.sources.items():
             digests, (local_use, constants) = reach.digests_of(function), search.findings_in(function)
+            orders, effect = enum_orders(state, digests.source), digests.source
+            with files.attempt("the results of a command"):
+                effect = reach.effect_of(function) or effect
+            text = json.dumps([{part: sorted(each) for part, each in effect.items()}, orders], sort_keys=True)
             found.methods[name][version] = _Method(
                 found.parts.add(digests.source),
                 found.first_form.add(digests.first_form),
                 constants,
-                enum_orders(state, digests.source),
+                orders,
+                hash_of([text.encode()])[:16],
             )
             if local_use and not (version or command.is_vouched_for):
                 found.refusals[name] = (
@@ -198,23 +208,22 @@ class CommandCode(Code):
         self._permits = os.environ.get(self.way_out, "").replace(",", " ").split()
         if rows := self._commands.parts.rows:
             records = {
-                name: {at: each._replace(constants={}).record(b"") for at, each in methods.items()}
+                name: {at: it._replace(constants={}).record(b"") | {_EFFECT: it.effect} for at, it in methods.items()}
                 for name, methods in self._methods.items()
             }
             text = json.dumps([self._inner.plan.version, records, rows], sort_keys=True, separators=(",", ":"))
             self.in_force = CodeTable(router, state, text, self._edited_since)
 
-    def _edited_since(self, found: Any, version: int) -> list[str]:
+    def _edited_since(self, found: Any, version: int) -> dict[str, bool]:
         """Compares the methods for one version with those in the table CODE, which knows no constants."""
         _, records, rows = found
         parts = Parts(rows)
-        return [
-            name
-            for name in sorted(records.keys() & self._methods.keys())
-            if self._commands.changed_parts(
-                _at_version(self._methods[name], version), _at_version(records[name], version), parts, ()
-            )
-        ]
+        edited = {}
+        for name in sorted(records.keys() & self._methods.keys()):
+            now, record = _at_version(self._methods[name], version), _at_version(records[name], version)
+            if self._commands.changed_parts(now, record, parts, ()):
+                edited[name] = record.get(_EFFECT) == now.effect  # raftfast 0.19 records none
+        return edited
 
     @property
     def text(self) -> str:  # type: ignore[override]

@@ -33,20 +33,22 @@ def text_of(node: Any, renamed: Mapping[str, str] = {}, skipped: Container[objec
         value = getattr(node, name, None)
         if skipped and type(value) is list:
             value = [each for each in value if each not in skipped]
+        elif kind is ast.Return and value in skipped:
+            continue
         if value is not None and value != []:
             fields += f"{name}({text_of(value, renamed, skipped)})"
     return f"{kind.__name__}({fields})"
 
 
 def walk(roots: Iterable[ast.AST], skipped: Container[object] = ()) -> list[ast.AST]:
-    """Returns the nodes in the order of `ast.walk`, which takes twice as long, without the `skipped` statements."""
+    """Returns the nodes in the order of `ast.walk`, which takes twice as long, without the `skipped` ones."""
     nodes = [each for each in roots if each not in skipped]
     for node in nodes:
         for name in node._fields:
             value = getattr(node, name, None)
             if type(value) is list:
                 nodes += [each for each in value if isinstance(each, ast.AST) and each not in skipped]
-            elif name != "ctx" and isinstance(value, ast.AST):
+            elif name != "ctx" and isinstance(value, ast.AST) and value not in skipped:
                 nodes.append(value)
     return nodes
 
@@ -126,7 +128,7 @@ class Function:
         return walk(self.body, skipped) if skipped else self.nodes
 
     def text(self, skipped: Collection[ast.AST]) -> str:
-        """Returns the text of the body without some statements. Variables have numbers in place of their names."""
+        """Returns the text of the body without some statements or results. Variables have numbers as their names."""
         key = frozenset(skipped)
         if key not in self._texts:
             assigned = variables_in(self.without(key)) if key else self.assigned
