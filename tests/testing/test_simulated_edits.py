@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 
 from raftfast.core.member.doubt import Doubt
+from raftfast.core.metadata.entries import DelVoter
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.runtime.divergence import referee
+from raftfast.runtime.divergence.digests import Mode
 from raftfast.runtime.divergence.edits import Edits as Holds
+from raftfast.runtime.divergence.key_order import KeyOrder
 from raftfast.runtime.divergence.unconfirmed import Unconfirmed
 from raftfast.runtime.divergence.witnesses import Witnesses
+from raftfast.runtime.ready import is_ready
 from raftfast.testing import SimulationFailure
 from scenarios.edits import EPISODES, Edits
 
@@ -92,3 +98,109 @@ def test_run_fails_if_snapshots_lack_the_unconfirmed_entries(monkeypatch) -> Non
 
     monkeypatch.setattr(Sessions, "copy", without_note)
     assert_fails("change_and_restart")
+
+
+class Steps(Edits):
+    """Episodes for single tests."""
+
+    def stop_once_confirmed(self) -> None:
+        """The second member with a rewrite causes the switch. The first that is confirmed after it stops for long."""
+        release = self._make_release(is_change=False)
+        first, second, old = self.nodes
+        assert self._restart_with(first, release)
+        second.release = release
+        second.stop_gracefully(self._timeout / 10)
+
+        def confirmed() -> list:
+            updated = [node for node in (first, second) if node.is_up and node.running is release]
+            return [
+                node for node in updated if node.member.doubt.edited_until() < sys.maxsize and is_ready(node.member)
+            ]
+
+        assert self.run_until(confirmed, 10 * self._timeout)
+        stopped = confirmed()[0]
+        stopped.stop_gracefully(20 * self._timeout)
+        self._check_served([node for node in (first, second, old) if node is not stopped])
+        assert self.run_until(lambda: stopped.is_up, 20 * self._timeout)
+
+    def lose_the_old_voter(self) -> str:
+        """It has answered a call to which both others give another meaning. Returns its id."""
+        release = self._make_release(is_change=True)
+        first, second, old = self.nodes
+        self._update_or_rest(first, release)
+        second.release = release
+        second.stop_gracefully(4 * self._timeout)
+        self.run_for(2.5 * self._timeout)
+        call = self.propose(old, b"r0 1")
+        assert self.run_until(lambda: call.state == "done", self._timeout)
+        old.crash()
+        self._has_lost_code = True
+        assert self.run_until(
+            lambda: self.leader() and self.leader().member.doubt.awaited_voters == [old.node_id], 10 * self._timeout
+        )
+        return old.node_id
+
+    def forget_the_old_voter(self) -> None:
+        self.lose_the_old_voter()
+        self._forget(self.nodes[2])
+
+    def strand_the_old_voter(self) -> None:
+        """It returns when the leader has trimmed what it lacks, and the third voter is gone."""
+        self.lose_the_old_voter()
+        first, second, old = self.nodes
+        self._call_ready(2)
+        second.crash()
+        first.stop_gracefully(self._timeout)
+        self.run_for(3 * self._timeout)
+        old.start()
+        assert self.run_until(self._stuck_voters, 20 * self._timeout)
+
+    def forget_the_third_voter(self) -> None:
+        self.strand_the_old_voter()
+        second = self.nodes[1]
+        for _ in range(5):
+            self.forget(second)
+            self.run_for(2 * self._timeout)
+        second.wipe()
+        second.start()
+
+    def replace_the_stranded_state(self) -> None:
+        self.strand_the_old_voter()
+        self.leader().member.doubt.before_forget(self.nodes[1].node_id, self.leader().clock())
+        self.run_for(2 * self._timeout)
+        self._check(self.nodes[2].history.letters, "the replaced state")
+
+    def demote_the_old_voter(self) -> None:
+        node_id = self.lose_the_old_voter()
+        self.leader().member.relies_on_voters = bool
+        self.workload.change(self.leader(), DelVoter(node_id))
+        self._call_ready(10)
+
+    def lose_a_later_call(self) -> None:
+        self.forget_the_old_voter()
+        self._check_served(self.nodes[:2])
+        for command in (b"r0 2", b"r1 2"):
+            self.propose(self.nodes[0], command)
+            assert self.run_until(lambda: not self.workload.open, 5 * self._timeout)
+        self.nodes[0].history.letters = self.nodes[0].history.letters[:-1] + "z"
+        self.read(self.nodes[0])
+        self.run_for(self._timeout)
+
+
+@pytest.mark.parametrize("episode", ["forget_the_old_voter", "forget_the_third_voter"])
+def test_forget_excuses_a_loss(episode: str) -> None:
+    simulation = Steps(3, 3, episodes=[episode])
+    simulation.run()
+    assert simulation.losses
+
+
+@pytest.mark.parametrize("episode", ["demote_the_old_voter", "replace_the_stranded_state", "lose_a_later_call"])
+def test_nothing_else_is_excused(episode: str) -> None:
+    with pytest.raises(SimulationFailure, match="callers were told"):
+        Steps(3, 3, episodes=[episode]).run()
+
+
+@pytest.mark.parametrize("seed", [2, 5])  # each process has its own order of keys
+def test_voter_may_stop_right_after_a_switch_although_the_order_of_keys_differs(monkeypatch, seed: int) -> None:
+    monkeypatch.setattr(KeyOrder, "next_mode", lambda self, is_quiet: Mode.LOOSE if self.is_disputed else Mode.EXACT)
+    Steps(seed, 3, episodes=["stop_once_confirmed"]).run()

@@ -631,3 +631,22 @@ async def test_forget_works_although_the_majority_needs_an_awaited_voter_that_ca
         assert "may be lost" in capsys.readouterr().out
         for each in await starts:
             assert await read(each) == {"first": "text", "second": "text", "third": "text"}
+
+
+async def test_voter_that_may_alone_have_a_call_keeps_its_vote(release, tmp_path) -> None:
+    first, upper = release("first"), release("upper")
+    async with site(tmp_path, each=lambda: {"state": first()}, settings={"node_timeout": ELECTIONS}) as made:
+        await begin(made)
+        node, old = await update(made, 0, upper), made.members[2]
+        await made.members[1].close()
+        await until(lambda: any(each.is_leader for each in (node, old)))
+        with pytest.MonkeyPatch.context() as patch:  # no comparison shows the difference
+            patch.setattr("raftfast.runtime.divergence.digests.Digests.take", lambda *args, **options: False)
+            await old.state.note("last", "text")
+            await old.abort()
+        start = asyncio.ensure_future(made.server(1, state=upper()))
+        await until(lambda: node.is_leader and node._member().doubt.awaited_voters)  # it has the longer log
+        with pytest.raises(Rejected, match="finish the deploy first"):
+            await node.del_voter(old.node_id)
+        await made.server(2, state=first())
+        assert (await read(await start))["last"] == "text"

@@ -2,7 +2,7 @@
 
 Each state spells out what each call has meant to it. All answers and awaited reads must spell one history, which the
 cluster keeps, and in which each call means what the code in force does. A run deploys either beside the usual faults,
-or in an episode without other faults. Only an operator who removes a voter may lose a call.
+or in an episode without other faults. Only an operator who forgets a voter may lose a call.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from raftfast import Config
 from raftfast.core.consensus import ProgressState
 from raftfast.core.member import Need
-from raftfast.core.metadata.entries import DelVoter, Entry, NodeForget
+from raftfast.core.metadata.entries import Entry, NodeForget
 from raftfast.errors import InvariantViolation, StorageError
 from raftfast.messages import Module
 from raftfast.runtime.divergence.changed_code import CodeRecord, CodeWatch
@@ -96,6 +96,7 @@ class History(Registers):
         self.letters, _, self.taken = letters.decode().partition(" ")
         super().restore([rest])
         if self.node is not None:
+            self.node.simulation.on_state_replaced(self.node)
             self.node.code.on_change(False)
 
     def compared_state(self) -> tuple[str, list[bytes]]:
@@ -194,7 +195,9 @@ class _Edited(SimulatedNode):
         letters = "" if is_hidden else machine.inner.letters
         self.simulation.histories[zlib.crc32(letters.encode())] = letters
         taken = (machine.inner.taken or taken) if command.partition(b" ")[2].startswith((_TAKE, _FREE)) else ""
-        return b"%b|%d%b %b" % (answer, zlib.crc32(letters.encode()), self.running.result, taken.encode())
+        answer += b"|%d%b %b" % (zlib.crc32(letters.encode()), self.running.result, taken.encode())
+        self.simulation.answer_bytes[int(command.partition(b" ")[0])] = len(answer)
+        return answer
 
     def _compare(self, files: _Files, watch: CodeWatch | None) -> None:
         self.comparison = Comparison(self.driver, self._send, self.code, files, self.simulation.pace, self.later, watch)
@@ -287,14 +290,19 @@ class Edits(ClientSimulation):
         """`History.meanings` at each position of a history."""
         self.told = ""
         """The longest history that an answer or an awaited read has shown."""
+        self.answer_bytes: dict[int, int] = {}
+        """By the number of the operation."""
         self.repair_count = 0
         self.losses: list[str] = []
         """The excused ones."""
-        self._is_excused = False
+        self._excused = 0
+        """How many calls at the beginning of the history are older than a `forget` that may have lost them."""
         self._has_lost_code = False
         """Whether no voter may be left that gives the calls which nobody has answered the meaning in force."""
-        self._removed: set[str] = set()
-        """The voters that an operator has asked to remove."""
+        self._forgotten: set[str] = set()
+        """The voters that an operator has asked to forget."""
+        self._given_up: set[tuple[str, int]] = set()
+        """The voters whose state such a request may cost, each with the leader's term."""
         self._is_calm = False
         self._voter_ids: frozenset[str] = frozenset()
         self._episodes = Random(seed).sample(EPISODES, seed % 2) if episodes is None else list(episodes)
@@ -371,9 +379,8 @@ class Edits(ClientSimulation):
         self._read(barrier, node)
 
     def _on_change(self, node: SimulatedNode, entry: Entry) -> Any:
-        if isinstance(entry, (DelVoter, NodeForget)):
-            self._removed.add(entry.node_id)
         if isinstance(entry, NodeForget):
+            self._forgotten.add(entry.node_id)
             node.now(self._before_forget, node, entry.node_id)
         return self._change(node, entry)
 
@@ -382,11 +389,21 @@ class Edits(ClientSimulation):
         if node.member is None:
             return
         node.member.doubt.before_forget(node_id, node.clock())
-        if node_id in self._voter_ids and (stuck := self._stuck_voters()) and not self._is_kept():
+        if node_id in self._voter_ids and (stuck := self._stuck_voters()):
             others = [it for it in self.nodes if it.is_up and it.node_id in self._voter_ids - stuck]
             if 2 * len(others) <= len(self._voter_ids):
-                self.trace.note(self.timeline.now, 0, "excused", "a removal needs a voter that can't catch up")
-                self._is_excused = True
+                self._given_up |= {(each, self.leader().member.raft.current_term) for each in stuck}
+
+    def on_state_replaced(self, node: _Edited) -> None:
+        if node.member is not None and (given_up := (node.node_id, node.member.raft.current_term)) in self._given_up:
+            self._given_up.remove(given_up)
+            self._excuse("a removal has cost the state of a voter that can't catch up")
+
+    def _excuse(self, reason: str) -> None:
+        """Allows the loss of the calls up to now, unless a voter still has them."""
+        if not self._is_kept():
+            self.trace.note(self.timeline.now, 0, "excused", reason)
+            self._excused = len(self.in_force)
 
     def _stuck_voters(self) -> set[str]:
         """Returns the running voters for which `raftfast status` says that the edit waits, and that can't catch up."""
@@ -401,11 +418,11 @@ class Edits(ClientSimulation):
             return
         self._look_at_voters()  # one may have been removed just now
         if not letters.startswith(self.told):
-            self.excuse_or_fail(f"{what} shows the history {letters}, but callers were told {self.told}")
+            self._on_loss(letters, f"{what} shows the history {letters}, but callers were told {self.told}")
         # After a switch, the former code counts too, until a voter with the new one has the right state.
         is_in_force = all(letters[at] in self.in_force[at][-2:] for at in range(len(self.told), len(letters)))
         if not (is_in_force or self._has_lost_code):
-            self.excuse_or_fail(f"{what} shows the history {letters}, whose code was not in force")
+            self.fail(f"{what} shows the history {letters}, whose code was not in force")
         self.told = letters
 
     def _watch_voters(self) -> None:
@@ -413,14 +430,17 @@ class Edits(ClientSimulation):
         self._look_at_voters()
 
     def _look_at_voters(self) -> None:
-        """Looks for the one case in which a call may be lost: an operator has removed a voter that may have it."""
+        """Looks for a voter that an operator has forgotten, and that may have been the only one with a call."""
         if (leader := self.leader()) is not None:
             former, self._voter_ids = self._voter_ids, frozenset(leader.member.raft.voters)
             gone = former - self._voter_ids
             self._has_lost_code |= bool(gone)
-            if gone & self._removed and not (self._is_excused or self._is_kept()):
-                self.trace.note(self.timeline.now, 0, "excused", "the last voter with a confirmed state is removed")
-                self._is_excused = True
+            wrong = {it.node_id for it in self.nodes if it.history and not self._fits_told(it.history.letters)}
+            if (gone & self._forgotten) - wrong:
+                self._excuse("the last voter with a confirmed state is forgotten")
+
+    def _fits_told(self, letters: str) -> bool:
+        return letters.startswith(self.told) or self.told.startswith(letters)
 
     def _is_kept(self) -> bool:
         """Returns whether a voter has the code in force, and a confirmed state with all that callers were told."""
@@ -436,8 +456,8 @@ class Edits(ClientSimulation):
         """Without faults, the old code outlasts the switch, unless that needs all voters."""
         self._has_lost_code |= not self._is_calm or len(self._voter_ids) <= 2
 
-    def excuse_or_fail(self, reason: str) -> None:
-        if not self._is_excused:
+    def _on_loss(self, letters: str, reason: str) -> None:
+        if letters.startswith(self.told[: self._excused]):
             self.fail(reason)
         self.trace.note(self.timeline.now, 0, "lost", reason)
         self.losses.append(reason)
@@ -536,9 +556,10 @@ class Edits(ClientSimulation):
             self.fail(f"the deploy does not end: {states}")
         letters = self.nodes[0].history.letters
         if not letters.startswith(self.told):
-            self.excuse_or_fail(f"the cluster has the history {letters}, but callers were told {self.told}")
+            self._on_loss(letters, f"the cluster has the history {letters}, but callers were told {self.told}")
         self.told = letters
-        self._is_excused = self._has_lost_code = False
+        self._excused, self._has_lost_code = 0, False
+        self._given_up.clear()
 
     # ------------------------------------------------------------------ episodes
 
@@ -591,10 +612,16 @@ class Edits(ClientSimulation):
         self._call_ready(1, calls)
         self.run_until(lambda: not self.workload.open, 5 * self._timeout)
         failed = [call for node, life, call in calls if call.state != "done" and node.life == life]
-        if failed and has_quorum and self.config.session_result_bytes:
+        failed = [call for call in failed if not self._exceeds_sessions(call)]
+        if failed and has_quorum:
             self.fail(f"a rewrite has made calls fail: {failed}")
         if self.repair_count > repair_count:
             self.fail("a rewrite has caused a repair")
+
+    def _exceeds_sessions(self, call: Operation | Barrier) -> bool:
+        """Returns whether a snapshot has brought the call without its answer, which no session has room for."""
+        is_dropped = "its result is no longer kept" in str(call.error)
+        return is_dropped and 4 + self.answer_bytes[call.number] > self.config.session_result_bytes
 
     def rewrite_on_slow_links(self) -> None:
         """A round trip takes a seventh of the node timeout."""

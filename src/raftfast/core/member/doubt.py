@@ -114,6 +114,7 @@ class Doubt:
         self._requests: dict[str, _Request] = {}
         self._requests_term = 0
         context.may_know_better = self.may_know_better
+        context.relies_on_voters = lambda: self.edited_until() > self._raft.last_applied
 
     # ------------------------------------------------------------------ beginning and end
 
