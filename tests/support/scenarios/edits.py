@@ -515,17 +515,20 @@ class Edits(ClientSimulation):
             stuck = self._stuck_voters()
             gone = leader.member.raft.voters - {node.node_id for node in self.nodes}
             if gone := gone if stuck else gone.intersection(leader.member.doubt.awaited_voters):
-                self.forget(min(gone))
+                self._ask_to_forget(min(gone))
             elif stuck:
                 self._forget(next(node for node in self.nodes if node.node_id in stuck))
 
     def _forget(self, node: _Node) -> None:
         node.note("is forgotten")
-        node_id = node.node_id
-        self.forget(node_id)
-        if self.run_until(lambda: node_id not in self._voter_ids, 3 * self._timeout):
+        if self._ask_to_forget(node.node_id):
             node.wipe()
             node.start()
+
+    def _ask_to_forget(self, node_id: str) -> bool:
+        """Returns whether the voter is removed in time. The rollout rests meanwhile, or it might stop the leader."""
+        self.forget(node_id)
+        return self.run_until(lambda: node_id not in self._voter_ids, 3 * self._timeout)
 
     def _is_settled(self) -> bool:
         """Each process keeps its own answers for its callers, so the session tables may differ."""
