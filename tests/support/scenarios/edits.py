@@ -622,9 +622,13 @@ class Edits(ClientSimulation):
             self.fail("a rewrite has caused a repair")
 
     def _exceeds_sessions(self, call: Operation | Barrier) -> bool:
-        """Returns whether a snapshot has brought the call without its answer, which no session has room for."""
-        is_dropped = "its result is no longer kept" in str(call.error)
-        return is_dropped and 4 + self.answer_bytes[call.number] > self.config.session_result_bytes
+        """Returns whether a snapshot lacked the answer because of a limit of the sessions, as in any restart."""
+        if "its result is no longer kept" in str(call.error):
+            is_over = 4 + self.answer_bytes[call.number] > self.config.session_result_bytes
+        else:
+            is_closed = "the session was closed meanwhile" in str(call.error)
+            is_over = is_closed and len(self.nodes) + len(self.clients) > self.config.max_sessions
+        return is_over and "snapshots_installed" in call.node.member.counters
 
     def rewrite_on_slow_links(self) -> None:
         """A round trip takes a seventh of the node timeout."""
