@@ -92,6 +92,8 @@ class History(Registers):
         return [f"{self.letters} {self.taken}\n".encode(), *super().snapshot()]
 
     def restore(self, pieces: Iterable[bytes]) -> None:
+        if self.node is not None:
+            self.node.simulation.look_at_voters()  # a voter that was forgotten just now still shows what it had
         letters, _, rest = b"".join(pieces).partition(b"\n")
         self.letters, _, self.taken = letters.decode().partition(" ")
         super().restore([rest])
@@ -416,7 +418,7 @@ class Edits(ClientSimulation):
     def _check(self, letters: str, what: str) -> None:
         if self.told.startswith(letters):
             return
-        self._look_at_voters()  # one may have been removed just now
+        self.look_at_voters()  # one may have been removed just now
         if not letters.startswith(self.told):
             self._on_loss(letters, f"{what} shows the history {letters}, but callers were told {self.told}")
         # After a switch, the former code counts too, until a voter with the new one has the right state.
@@ -427,9 +429,9 @@ class Edits(ClientSimulation):
 
     def _watch_voters(self) -> None:
         self.timeline.at(self.timeline.now + self._timeout / 20, self._watch_voters)
-        self._look_at_voters()
+        self.look_at_voters()
 
-    def _look_at_voters(self) -> None:
+    def look_at_voters(self) -> None:
         """Looks for a voter that an operator has forgotten, and that may have been the only one with a call."""
         if (leader := self.leader()) is not None:
             former, self._voter_ids = self._voter_ids, frozenset(leader.member.raft.voters)
