@@ -18,6 +18,7 @@ from raftfast.errors import InvariantViolation
 from raftfast.node.internals import run_of
 from raftfast.typed.edits.command_code import CommandCode
 from raftfast.typed.machine.router import Router
+from raftfast.version import since
 from written_releases import Releases
 
 pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_comparisons")]
@@ -349,6 +350,7 @@ import dataclasses, typing
     first = release("first", more % "@dataclasses.dataclass\nclass Row:")
     second = release("first", more % "class Row(typing.TypedDict):")
     async with site(tmp_path, each=lambda: {"state": first()}) as made:
+        await until(lambda: all(node.status().level >= since.COMPARED_SHARING for node in made.members))
         await begin(made)
         for number in range(3):
             node = await update(made, number, second)

@@ -139,6 +139,7 @@ def places_in(stored: Any) -> Iterator[tuple[Any, Any]]:
     "count", [pytest.param(20, marks=pytest.mark.medium), pytest.param(600, marks=pytest.mark.slow)]
 )
 @pytest.mark.parametrize("kind", [PLAIN, LARGE], ids=["dict", "LargeDict"])
+@pytest.mark.timeout(900)  # 15,000 restores take minutes on busy cores
 def test_damaged_details_are_read_or_raise_snapshot_error(
     monkeypatch: pytest.MonkeyPatch, kind: Any, count: int
 ) -> None:
