@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import math
 import re
 import sys
@@ -652,3 +653,23 @@ async def test_voter_that_may_alone_have_a_call_keeps_its_vote(release, tmp_path
             await node.del_voter(old.node_id)
         await made.server(2, state=first())
         assert (await read(await start))["last"] == "text"
+
+
+@pytest.mark.parametrize(("second", "is_kept"), [("first", True), ("upper", False)])
+async def test_confirmation_outlasts_a_kill_unless_a_command_changes(
+    release, tmp_path, monkeypatch, second: str, is_kept: bool
+) -> None:
+    """Otherwise the state of a voter with the old code may count, and the calls since the switch change."""
+    first, file = release("first"), tmp_path / "n" / "raftfast.code"
+    async with Node(tmp_path / "n", state=first()) as node:
+        await node.state.note("a", "b")
+    record = json.loads(file.read_text())
+    version, commands = json.loads(record["code"])
+    commands["note"][""]["its body"] = 1  # raftfast 0.19 has recorded this too
+    code = json.dumps([version, commands])
+    file.write_text(json.dumps(record | {"code": code, "has_stopped": False, "confirmed_at": 1000}))
+    state = release(second)()
+    changes = CommandCode(Router(state), state).changes_since(code)
+    monkeypatch.setenv("RAFTFAST_REPLAY", ",".join(change.permit for change in changes))
+    async with Node(tmp_path / "n", state=type(state)()) as node:
+        assert (node._member().doubt.confirmed_at == 1000) == is_kept

@@ -112,6 +112,13 @@ class Code:
         """Returns the commands that would replay the log otherwise than those which `text` describes."""
         return []
 
+    def is_unchanged_since(self, text: str) -> bool:
+        """Returns whether a replay does what it did under that `text`. A change that an operator permits counts too.
+
+        The same commands may have another text, as after an upgrade of raftfast or with a new secret.
+        """
+        return text == self.text
+
     def last_call(self) -> int:
         """Returns a number that changes whenever one of these commands is applied."""
         return 0

@@ -243,6 +243,12 @@ class CommandCode(Code):
         return json.dumps([self._inner.plan.version, {**records, _PARTS: rows, **more}], sort_keys=True) if rows else ""
 
     def changes_since(self, text: str) -> list[CodeChange]:
+        return [change for change in self._all_changes(text) if change.permit not in self._permits]
+
+    def is_unchanged_since(self, text: str) -> bool:
+        return not self._all_changes(text)
+
+    def _all_changes(self, text: str) -> list[CodeChange]:
         """Compares the methods for each version from that of the present state on, because the log may have all."""
         if text == self.text:
             return []
@@ -255,8 +261,6 @@ class CommandCode(Code):
         release = hash_of([f"{self.in_force.source} {PYTHON_VERSION} {old.get(_REPLAY, '')}".encode()])[:8]
         changes = []
         for name in sorted(old.keys() & self._methods.keys()):
-            if (permit := f"{name}@{release}") in self._permits:
-                continue
             first = (
                 agreed.version if agreed else min((int(each) - 1 for each in old[name] if each), default=old_version)
             )
@@ -265,7 +269,7 @@ class CommandCode(Code):
                 now, before = _at_version(self._methods[name], version), _at_version(old[name], version)
                 if parts := self._commands.changed_parts(now, before, old_parts, self._keys()) or of_python:
                     part = BODY if BODY in parts else min(parts)
-                    changes.append(CodeChange(name, OWN + f"{name} ".encode(), part, permit))
+                    changes.append(CodeChange(name, OWN + f"{name} ".encode(), part, f"{name}@{release}"))
                     break
         return changes
 
