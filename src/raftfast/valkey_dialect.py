@@ -84,7 +84,7 @@ def joined_cluster(envelope: Module) -> str:
 
 
 def reject(reason: str, index: int, entry: bytes) -> Module:
-    """Returns REJECT. After a conflict, a server makes its entry anew once it has applied `index`."""
+    """Returns REJECT. After a conflict, a server makes its entry again once it has applied `index`."""
     return Module(ENVELOPE, 0, b"REJECT %b %d %b" % (reason.encode(), index, entry))
 
 

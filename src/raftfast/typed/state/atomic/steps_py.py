@@ -155,7 +155,7 @@ class Draft:
             indexes.finish(self.base)
 
     def close(self) -> None:
-        """Forgets what was not published. Whoever still has the view, as a traceback does, is a reader from now on."""
+        """Forgets what was not published. A view that is still held, as by a traceback, is a reader from now on."""
         self.release()
         self.changes += 1
         self.base, self.ends = self.pages, None
@@ -218,7 +218,7 @@ class Changes:
         return self.thread == _threading.get_ident()
 
     def value_of(self, name: str) -> Any:
-        """Returns a field as the command has it. Whoever has kept the stand-in gets that of the state."""
+        """Returns a field as the command has it. Between commands, a kept stand-in gives the state's field."""
         if self.thread != _threading.get_ident():
             return self._outside(name)
         if name in self._singles:
