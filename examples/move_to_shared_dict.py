@@ -4,13 +4,15 @@ This release follows `flags_1.py` of docs/updating.md. The service calls the fun
 before, during and after the move. Call `move` once all members and clients are updated. If it is interrupted, call it
 again. Don't delete keys during the move, which could bring them back.
 
-The command `put` needs no new version, because only a new command sets `is_moving`. The next release uses only the
-dict. A later one can remove the commands and `flags`. Keep `is_moving`, because it is no longer at its default.
+The command `put` needs no new version, because it has its old effect and result until a new command sets `is_moving`.
+The next release uses only the dict. A later one can remove the commands and `flags`. Keep `is_moving`, because it is no
+longer at its default.
 """
 
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
+from typing import Literal
 
 import raftfast
 
@@ -25,10 +27,11 @@ class Flags(raftfast.State):
     is_moving: bool = False
 
     @raftfast.command
-    def put(self, name: str, flag: Flag) -> bool:
-        if not self.is_moving:
-            self.flags[name] = flag
-        return not self.is_moving
+    def put(self, name: str, flag: Flag) -> Literal["moved"] | None:
+        if self.is_moving:
+            return "moved"
+        self.flags[name] = flag
+        return None
 
     @raftfast.command
     def drop(self, names: list[str]) -> None:
@@ -38,7 +41,7 @@ class Flags(raftfast.State):
 
 
 async def put(node: raftfast.Node[Flags], name: str, flag: Flag) -> None:
-    if node.state.is_moving or not await node.state.put(name, flag):
+    if node.state.is_moving or await node.state.put(name, flag) == "moved":
         await node.dict("flags", Flag).set(name, flag)
 
 
