@@ -28,11 +28,22 @@ cd "$work/tree"
 # Only what these tests import is installed, to save time.
 .venv/bin/python -m pip install --quiet anyio click hypothesis prometheus-client pytest{,-timeout,-xdist} rich uvloop
 .venv/bin/python -m pip install --quiet --no-deps --ignore-requires-python --editable .
-# Python 3.14 lacks three types that raftfast only names in hints and comparisons. These tests make no value of them.
+# Python 3.14 gets stand-ins for what it lacks, and the copy imports at once what raftfast imports lazily.
 if .venv/bin/python -c 'import sys; sys.exit(sys.version_info >= (3, 15))'; then
-  echo 'import builtins, types, typing; typing.TypeForm = type;' \
-    'builtins.frozendict, types.LazyImportType = type("A", (), {}), type("B", (), {})' \
-    >"$(echo .venv/lib/python*/site-packages)/missing_types.pth"
+  site=$(echo .venv/lib/python*/site-packages)
+  echo 'import like_3_15' >"$site/like_3_15.pth"
+  cat >"$site/like_3_15.py" <<'END'
+import builtins, gc, sys, types, typing
+
+# raftfast names these types in hints and comparisons. These tests make no value of them.
+typing.TypeForm = type
+builtins.frozendict, types.LazyImportType = type("frozendict", (), {}), type("LazyImportType", (), {})
+builtins.sentinel = lambda name: type(name, (), {})
+sys.get_lazy_imports = lambda: "normal"
+gc.get_stats = lambda stats=gc.get_stats: [{"duration": 0.0} | each for each in stats()]
+END
+  sed -i '/^lazy /d' src/raftfast/testing/world/process.py  # these serve only hints, and would form a cycle
+  find src -name '*.py' -exec sed -i -E 's/^lazy (from|import) /\1 /' {} +
 fi
 
 export PYTHON_GIL=0  # or an imported package could turn the GIL on
