@@ -10,7 +10,6 @@ import pytest
 
 from raftfast import messages as m
 from raftfast import valkey_dialect
-from raftfast.cli import run
 from raftfast.core.origin import Origin
 from raftfast.errors import ProtocolError
 from raftfast.hot import nodesconf, nodesconf_py, wire
@@ -132,5 +131,6 @@ def test_files_of_a_server_are_read(parser: ModuleType) -> None:
 @pytest.mark.parametrize("vector", FILES, ids=lambda vector: vector["name"])
 def test_inspect_shows_the_file_of_a_server(vector: dict[str, Any], tmp_path: Path, capsys: Any) -> None:
     (tmp_path / "nodes.conf").write_text(vector["text"])
-    assert run(["inspect", str(tmp_path / "nodes.conf")]) == 0
+    cli = pytest.importorskip("raftfast.cli", reason="click comes with the extra `test`")
+    assert cli.run(["inspect", str(tmp_path / "nodes.conf")]) == 0
     assert vector["reading"]["nodes"][0]["id"][:8] in capsys.readouterr().out

@@ -207,6 +207,8 @@ class Release(NamedTuple):
     hint: Any
     outlines: list[Any]
     """The values that it stores."""
+    version: int
+    """It rises with a record's library, because only a new version may replace a pydantic model."""
 
     def __repr__(self) -> str:
         return f"{self.hint}: {[self.place.value(each) for each in self.outlines]}"
@@ -219,11 +221,14 @@ def releases(draw: st.DrawFn) -> list[Release]:
     author = Author(rng)
     place = author.place(0)
     found = []
+    version = 1
     for number in range(draw(st.integers(2, 5))):
         for _ in range(draw(st.integers(1, 3)) if number else 0):
-            draw(st.sampled_from(list(author.updates(place))))()
+            update = draw(st.sampled_from(list(author.updates(place))))
+            update()
+            version += update.func == author.change_library
         own = copy.deepcopy(place)
-        found.append(Release(own, own.hint(), [own.outline(rng) for _ in range(2)]))
+        found.append(Release(own, own.hint(), [own.outline(rng) for _ in range(2)], version))
     return found
 
 
