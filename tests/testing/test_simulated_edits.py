@@ -6,10 +6,12 @@ import sys
 
 import pytest
 
+from raftfast import Config
 from raftfast.core.member.doubt import Doubt
 from raftfast.core.metadata.entries import DelVoter
 from raftfast.core.metadata.sessions import Sessions
-from raftfast.runtime.divergence import referee
+from raftfast.messages import Module
+from raftfast.runtime.divergence import comparison, referee
 from raftfast.runtime.divergence.digests import Mode
 from raftfast.runtime.divergence.edits import Edits as Holds
 from raftfast.runtime.divergence.key_order import KeyOrder
@@ -185,6 +187,95 @@ class Steps(Edits):
         self.nodes[0].history.letters = self.nodes[0].history.letters[:-1] + "z"
         self.read(self.nodes[0])
         self.run_for(self._timeout)
+
+    def call(self, node) -> None:
+        call = self.propose(node, b"r1 " + b"1" * 100)
+        assert self.run_until(lambda: call.state == "done", self._timeout)
+
+    def trim_the_mark_of_a_dead_voter(self) -> None:
+        leader = self.leader()
+        raft, doubt = leader.member.raft, leader.member.doubt
+        dead, other = (node for node in self.nodes if node is not leader)
+        alive_at = raft.last_applied
+        dead.crash()
+        assert self.run_until(lambda: other.member.state.nodes[dead.node_id].failed, 5 * self._timeout)
+        marked_at = raft.last_applied
+        while raft.log.boundary_index <= marked_at:
+            self.call(leader)
+        assert doubt.is_down_since(dead.node_id, marked_at)
+        assert not doubt.is_down_since(dead.node_id, alive_at)
+
+        other.stop_gracefully(0.01)  # its snapshot does not tell when the mark was set
+        self.run_for(3 * self._timeout)
+        assert other.member.doubt.is_down_since(dead.node_id, raft.last_applied)
+        assert not other.member.doubt.is_down_since(dead.node_id, alive_at)
+        dead.start()
+
+    def pile_up_proposals_without_a_quorum(self) -> None:
+        """The voter that returns has the leader's first unconfirmed entry, but lacks the second."""
+        updated, returning, lost = self.nodes
+        self.release = self._make_release(is_change=False)._replace(result=b"")  # so no answer needs a comparison
+        assert self._restart_with(updated, self.release)
+        self.run_for(2 * self._timeout)
+        if (leader := self.leader()) is not updated:
+            leader.now(leader.member.transfer, updated.node_id, leader.clock())
+            self.run_for(2 * self._timeout)
+        raft = updated.member.raft
+        assert raft.is_leader
+        self.call(lost)
+        assert self.run_until(lambda: returning.disk.last_index == raft.log.last_index, self._timeout)
+        returning.crash()
+        self.call(lost)
+        lost.crash()
+        assert 0 < updated.member.sessions.unconfirmed[0] <= returning.disk.last_index < raft.last_applied
+        for _ in range(20):
+            self.propose(updated, b"r1 " + b"1" * 100)
+            self.run_for(self._timeout / 100)
+        assert raft.is_overfull(0)
+        returning.start()
+        self._check_served([updated, returning])
+        lost.start()
+
+    def answer_a_question_after_a_later_verdict(self) -> None:
+        """A client that lags hears of two rounds at one index. It takes a digest only for the first."""
+        client, leader = self.clients[0], self.leader()
+        client.release = self._make_release(is_change=False)
+        client.crash()
+        client.start()
+        assert self.run_until(lambda: is_ready(client.member), 5 * self._timeout)
+        self.call(leader)
+        self.run_for(3 * self._timeout)
+        logged: list[str] = []
+        client.log = lambda severity, text: logged.append(text)
+        index = leader.member.raft.log.last_index + 1
+        for kind, data in (
+            (comparison._QUESTION, b"%d 0" % index),
+            (comparison._WISHED_QUESTION, b"%d 0" % index),
+            (comparison._VERDICT, b"%d +form state agreed - 0:1:-" % index),
+        ):
+            client.now(client.comparison.receive, 0, "", Module(comparison.COMPARISON, kind, data))
+        self.call(leader)
+        assert self.run_until(lambda: client.comparison._round.index == index and client.comparison._round.own, 1.0)
+        self.run_for(self._timeout)
+        assert not [text for text in logged if "can't be compared" in text]
+
+
+def run_steps(episode: str) -> None:
+    simulation = Steps(3, 3, episodes=[episode])
+    simulation.config = Config(node_timeout=1.0, max_log_bytes=1000)
+    simulation.run()
+
+
+def test_voter_counts_as_down_although_the_log_has_dropped_its_mark() -> None:
+    run_steps("trim_the_mark_of_a_dead_voter")
+
+
+def test_uncommitted_entries_do_not_displace_those_that_a_voter_needs() -> None:
+    run_steps("pile_up_proposals_without_a_quorum")
+
+
+def test_digest_is_not_compared_with_the_verdict_of_another_round() -> None:
+    run_steps("answer_a_question_after_a_later_verdict")
 
 
 @pytest.mark.parametrize("episode", ["forget_the_old_voter", "forget_the_third_voter"])

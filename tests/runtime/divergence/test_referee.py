@@ -59,8 +59,14 @@ def test_state_that_was_right_longest_counts_unless_a_voter_may_know_better(thir
     assert (verdict and verdict.state) == counts
 
 
-@pytest.mark.parametrize(("failed", "steps"), [("b", [{"b": 0}, {"b": 9}]), ("", [{}, {"b": 0}, {"b": 9}])])
-def test_code_is_not_decided_until_a_missing_voter_is_absent_or_answers(failed: str, steps: list[Any]) -> None:
+@pytest.mark.parametrize(
+    ("failed", "steps", "wanted"),
+    [("b", [{"b": 0}, {"b": 9}], NO_MAJORITY), ("", [{}, {"b": 0}, {"b": 9}], UNKNOWN)],
+    ids=["dead", "lagging"],
+)
+def test_code_in_force_stays_only_once_a_missing_voter_is_absent_and_silent(
+    failed: str, steps: list[Any], wanted: str
+) -> None:
     leader = referee(failed=failed)
     old = vote("x", 0, "old")
     leader.note("a", Basis(0, False, "new"))
@@ -69,7 +75,14 @@ def test_code_is_not_decided_until_a_missing_voter_is_absent_or_answers(failed: 
         assert leader.wanted_source(old, 2.0 * number) == UNKNOWN
         leader.on_verdict(old, [], 2.0 * number)
         assert leader._code.absent() == absent
-    assert leader.wanted_source(old, 9.0) == NO_MAJORITY
+    assert leader.wanted_source(old, 9.0) == wanted
+
+
+def test_switch_does_not_wait_for_an_absent_voter_that_lags() -> None:
+    leader = referee(absent={"b": 3})
+    for each in "ac":
+        leader.note(each, Basis(0, False, "new"))
+    assert leader.wanted_source(vote("x", 0), 0.0) == "new"
 
 
 def test_voter_that_is_back_leaves_the_list_before_its_code_counts() -> None:

@@ -39,10 +39,13 @@ class Trimming:
         """Forgets the samples, because the log was dropped or replaced."""
         self._applied_at.clear()
 
-    def target(self, log: RaftLog, last_applied: int, min_needed_index: Callable[[float], int], now: float) -> int:
+    def target(
+        self, log: RaftLog, last_applied: int, min_needed_index: Callable[[float], int], now: float, spared: int = 0
+    ) -> int:
         """Returns the index to trim to, or the boundary if nothing can be dropped.
 
-        Entries above `min_needed_index(now)` are kept, unless the log has outgrown its size limit.
+        Entries above `min_needed_index(now)` are kept, unless the log has outgrown its size limit by more than `spared`
+        bytes.
         """
         config = self._config
         boundary = log.boundary_index
@@ -58,8 +61,8 @@ class Trimming:
             target = min(last_applied - keep, min_needed_index(now), self._applied_long_ago(boundary, now))
             if self.stored_index >= boundary and log.nbytes <= self.stored_tail_bytes:
                 target = min(target, self.stored_index)
-        if log.nbytes > self.max_bytes:
-            target = max(target, self._oversize(log, last_applied))
+        if (excess := log.nbytes - spared - self.max_bytes) > 0:
+            target = max(target, self._oversize(log, last_applied, excess))
         return target if target > boundary else boundary
 
     def _applied_long_ago(self, boundary: int, now: float) -> int:
@@ -69,10 +72,9 @@ class Trimming:
             samples.popleft()
         return samples[0][1] if samples and samples[0][0] <= limit else boundary
 
-    def _oversize(self, log: RaftLog, last_applied: int) -> int:
+    def _oversize(self, log: RaftLog, last_applied: int, excess: int) -> int:
         """Returns how far to trim so that the log fits its size limit again."""
         index = log.boundary_index
-        excess = log.nbytes - self.max_bytes
         while excess > 0 and index < last_applied:
             index += 1
             excess -= len(log.line(index))

@@ -273,12 +273,14 @@ class Doubt:
 
     def is_down_since(self, voter: str, index: int) -> bool:
         """Returns whether a voter is silent, and the log has marked it as failed from this applied entry on."""
-        log = self._raft.log
+        raft = self._raft
         node = self._context.state.nodes.get(voter)
-        if node is None or not node.failed or self._raft.may_lead_next(voter) or index < log.boundary_index:
+        if node is None or not node.failed or raft.may_lead_next(voter):
             return False
         marks = NodeFail(voter).encode(), NodeRecover(voter).encode()
-        return not any(log.line(at).partition(b" ")[2].startswith(marks) for at in range(index + 1, log.last_index + 1))
+        unapplied = raft.log.cluster_lines(raft.last_applied + 1, raft.log.last_index + 1)
+        has_later_mark = any(line.partition(b" ")[2].startswith(marks) for _, line in unapplied)
+        return self._context.failed_since.get(voter, math.inf) <= index and not has_later_mark
 
     def may_know_better(self, voter: str) -> bool:
         """Returns whether a voter may have answered a call that an edit has given another effect on this member."""

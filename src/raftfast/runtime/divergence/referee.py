@@ -116,7 +116,14 @@ class Referee:
         for source, count in Counter(basis.source for basis in bases.values()).most_common(1):
             if 2 * count > len(voters):
                 return source
-        return NO_MAJORITY if any(basis.is_in_force for basis in bases.values()) else verdict.basis.source
+        if not any(basis.is_in_force for basis in bases.values()):
+            return verdict.basis.source
+        # A voter that lags may complete a majority, and a rollout must not go on before that switch.
+        return NO_MAJORITY if self._knows_live_voters() else UNKNOWN
+
+    def _knows_live_voters(self) -> bool:
+        bases = self._known_bases()
+        return all(each in bases or self._is_silent(each) for each in self._member.raft.voters)
 
     def _wanted_absent(self, now: float) -> dict[str, int]:
         """Returns what `CodeInForce.absent` should be. A voter's index is written once its name is applied."""
@@ -156,7 +163,6 @@ class Referee:
             if not self._code.has_differed():
                 self._code.note_difference(True)
         elif self._code.has_differed():
-            bases = self._known_bases()
-            is_complete = all(each in bases or self._is_silent(each) for each in self._member.raft.voters)
-            if is_complete and all(basis.is_in_force and not basis.first for basis in bases.values()):
+            bases = self._known_bases().values()
+            if self._knows_live_voters() and all(basis.is_in_force and not basis.first for basis in bases):
                 self._code.note_difference(False)
