@@ -529,6 +529,8 @@ class Edits(ClientSimulation):
 
     def _ask_to_forget(self, node_id: str) -> bool:
         """Returns whether the voter is removed in time. The rollout rests meanwhile, or it might stop the leader."""
+        if (leader := self.leader()) is not None:  # for a voter with slots, `forget` begins with another entry
+            leader.now(self._before_forget, leader, node_id)
         self.forget(node_id)
         return self.run_until(lambda: node_id not in self._voter_ids, 3 * self._timeout)
 
