@@ -67,7 +67,7 @@ SECTIONS = {
     "peak-memory": Section(PAGE, ["MALLOC_ARENA_MAX=1 python benchmarks/memory_peaks.py --scales 10"]),
     "on-disk-state-with-sqlite": Section(PAGE, ["python benchmarks/sqlite_state.py"]),
     "indexes": Section(PAGE, [f"{INDEXES} memory,operations", f"{INDEXES} types --records 200000", f"{INDEXES} limit"]),
-    "atomic-commands": Section(PAGE, ["python benchmarks/atomic.py --rounds 7"]),
+    "atomic-commands": Section(PAGE, ["python benchmarks/atomic.py --rounds 25"]),
     "compaction-under-load": Section(
         PAGE, [f"{COMPACTION} raw,dict,counters,queues,slots,order,plain,list,pydantic,checked,times,deque,address,url"]
     ),
