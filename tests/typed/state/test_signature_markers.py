@@ -157,6 +157,7 @@ def test_blocking_node_replays_the_log_of_the_class_without_markers(raft_cluster
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize(
     ("signature", "result"),
     [
@@ -166,10 +167,11 @@ def test_blocking_node_replays_the_log_of_the_class_without_markers(raft_cluster
         ("a: int, *, c: int, **more: int", "[a, c, *more.items()]"),
     ],
 )
-def test_each_call_with_stars_binds_as_in_python(signature: str, result: str) -> None:
+def test_each_call_with_stars_binds_as_in_python(signature: str, result: str, atomic: bool) -> None:
     names: dict[str, Any] = {}
     exec(f"def f(self, {signature}) -> str: return repr({result})", names)
-    kind: Any = type("Starred", (State,), {"f": command(names["f"])})
+    kind: Any = type("Starred", (State,), {"f": command(names["f"])}, atomic=atomic)
+    bind = inspect.signature(names["f"]).bind
     keywords = [each for count in range(4) for each in combinations((*NAMES, "self", "rest", "more"), count)]
     for count, given in product(range(5), keywords):
         args = tuple(range(count))
@@ -177,8 +179,11 @@ def test_each_call_with_stars_binds_as_in_python(signature: str, result: str) ->
         try:
             wanted = names["f"](None, *args, **kwargs)
         except TypeError:
-            with pytest.raises(TypeError):
+            with pytest.raises(TypeError) as expected:
+                bind(None, *args, **kwargs)
+            with pytest.raises(TypeError) as raised:
                 kind.f.encode(*args, **kwargs)
+            assert str(raised.value) == str(expected.value)
         else:
             assert json.loads(kind().apply(1, kind.f.encode(*args, **kwargs))) == wanted
 
@@ -225,6 +230,14 @@ def test_stars_are_stored_as_a_tuple_and_a_dict_of_their_hint() -> None:
         Starred.book.encode("a", "b", "May")
     with pytest.raises(TypeError, match="must be int, not str"):
         Starred.book.encode("a", n="1")
+
+
+def test_a_right_call_with_stars_is_not_bound_by_the_slow_inspect(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = Starred()
+    state.apply(1, Starred.book.encode("a"))
+    monkeypatch.delattr(inspect, "BoundArguments")
+    assert state.apply(2, Starred.book.encode("a", "1", date(2026, 5, 1), x=1)) == b'"1 Mayx"'
+    assert state.apply(3, Starred.book.encode(x=1, key="a")) == b'"x"'
 
 
 @pytest.mark.medium
