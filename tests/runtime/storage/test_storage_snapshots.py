@@ -309,6 +309,24 @@ def test_large_piece_of_app_state_is_written_in_parts(tmp_path):
     storage.close()
 
 
+def test_small_pieces_are_written_in_blocks_of_one_size(tmp_path):
+    """Blocks whose sizes differ by a few bytes would each leave a hole in the heap of glibc."""
+    sizes = []
+
+    class Sized(QuickDisk):
+        def pwrite(self, fd: int, data: bytes, offset: int) -> int:
+            sizes.append(len(data))
+            return super().pwrite(fd, data, offset)
+
+    storage, _ = Storage.open(tmp_path, disk=Sized())
+    pieces = [*(bytes([number]) * (200_000 + number) for number in range(17)), bytes(1 << 19), b"end"]
+    sizes.clear()
+    app = storage.write_app(0, pieces)
+    assert sizes == [1 << 20, 1 << 20, 1 << 20, sum(map(len, pieces[:17])) - (3 << 20), 1 << 19, 3]
+    assert b"".join(storage.read_app(app)) == b"".join(pieces)
+    storage.close()
+
+
 def test_the_error_of_an_invalid_app_line_does_not_quote_it() -> None:
     """The error is logged, and what follows the node lines may be data of a user."""
     head = SnapshotHead(len(HEAD) + 60)
