@@ -36,7 +36,7 @@ def test_status_of_a_web_server_says_that_it_is_no_bus_port(tmp_path: Path, caps
         thread.start()
         assert run(["status", f"{HOST}:{server.server_port}", "--secret-file", str(tmp_path / "secret")]) == 1
         thread.join()
-    assert "this is not the bus port of a node" in capsys.readouterr().err
+    assert "this is not the peer port of a node" in capsys.readouterr().err
 
 
 @pytest.mark.medium

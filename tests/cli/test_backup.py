@@ -62,7 +62,7 @@ def test_a_backup_is_ended_once_after_its_last_read(tmp_path: Path, end):
     [
         ({"READ": LINK}, "closed the connection", ["BEGIN", "READ", "END"]),
         ({"READ": ReplyError("ERR it went wrong")}, "it went wrong", ["BEGIN", "READ", "END"]),
-        ({"READ": b""}, "an empty piece", ["BEGIN", "READ", "END"]),
+        ({"READ": b""}, "an empty chunk", ["BEGIN", "READ", "END"]),
         ({"BEGIN": [NAME, 7, BackupHead(9, 2, 4, None, 8).encode()]}, "two different sizes", ["BEGIN", "END"]),
         ({"BEGIN": [NAME, 7, b"no head\n"]}, "not a backup of raftfast", ["BEGIN", "END"]),
         ({"BEGIN": "OK"}, "unexpected reply", ["BEGIN"]),
@@ -99,7 +99,7 @@ def test_backup_that_is_longer_than_announced_is_refused(tmp_path: Path):
 
 
 def test_backup_from_a_port_that_does_not_reply_suggests_a_secret_file(tmp_path: Path, capsys):
-    """A bus port with a secret closes connections that lack it."""
+    """A peer port with a secret closes connections that lack it."""
     with socket.create_server(("127.0.0.1", 0)) as bus:
 
         def close_after_first_bytes() -> None:
@@ -112,5 +112,5 @@ def test_backup_from_a_port_that_does_not_reply_suggests_a_secret_file(tmp_path:
         thread.start()
         assert run(["backup", f"127.0.0.1:{bus.getsockname()[1]}", "--out", str(tmp_path / "b")]) == 1
         thread.join()
-    assert "add --secret-file if this is a bus port" in capsys.readouterr().err
+    assert "add --secret-file if this is a peer port" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []

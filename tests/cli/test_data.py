@@ -373,7 +373,7 @@ def test_failed_backup_names_the_error_of_the_snapshot(make, cli, monkeypatch, t
         for machine.error in errors:
             text = cli("backup", "--out", "monday", code=1)
             assert f"{type(machine.error).__name__}: " in text
-            assert "update this node" not in text
+            assert "upgrade this node" not in text
             assert len(text) < 20_000
             assert machine.error in [each.exc_info[1] for each in records if each.exc_info]
             assert not (tmp_path / "monday").exists()
@@ -401,7 +401,7 @@ def test_unknown_question_is_answered_with_the_advice_to_update(node, cli, monke
         return await dispatch(self, link, {"ask": "later"} if question["ask"] == "agree" else question)
 
     monkeypatch.setattr(AdminRequests, "_dispatch", renamed)
-    assert "does not know this question: update this node" in cli("agree", code=1)
+    assert "does not know this question: upgrade this node" in cli("agree", code=1)
 
 
 def test_misspelt_queue_is_answered_with_the_queues_that_have_failed_jobs(node, cli, capsys) -> None:

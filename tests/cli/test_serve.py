@@ -42,7 +42,7 @@ def _logging_as_it_was():
         (["--dir", "d", "--port", "0"], "Invalid value for '--port'"),
         (
             ["--dir", "d", "--port", "60000"],
-            "--port 60000 needs --bus-port, because the default bus port 70000 is too high",
+            "--port 60000 needs --bus-port, because the default peer port 70000 is too high",
         ),
         (
             ["--dir", "d", "--port", "7000", "--bus-port", "7000"],
@@ -50,7 +50,7 @@ def _logging_as_it_was():
         ),
         (
             ["--dir", "d", "--peers", "a:7000,b:7000"],
-            "--peers needs bus ports, but 7000 is the client port; the bus port is 17000",
+            "--peers needs peer ports, but 7000 is the client port; the peer port is 17000",
         ),
         (["--dir", "d", "--node-timeout", "99"], "Invalid value for '--node-timeout'"),
         (["--dir", "d", "--announce-port", "x"], "Invalid value for '--announce-port'"),
@@ -137,7 +137,7 @@ def test_node_timeout_flag_overrides_the_config_file(tmp_path):
 
 
 FOR_EVERYBODY = (
-    "the bus on 0.0.0.0:17000 would accept anybody: create a secret (raftfast secret FILE) and give it to all "
+    "the peer port on 0.0.0.0:17000 would accept anybody: create a secret (raftfast secret FILE) and give it to all "
     "members (--secret-file FILE), or use --insecure"
 )
 

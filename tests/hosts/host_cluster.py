@@ -69,7 +69,7 @@ class Cluster:
         return (self.network.folder / f"{name}.log").read_text()
 
     def sockets(self, name: str, state: str, end: str) -> list[str]:
-        """Returns the local addresses of a host's sockets whose `end`, `sport` or `dport`, is the bus port."""
+        """Returns the local addresses of a host's sockets whose `end`, `sport` or `dport`, is the peer port."""
         lines = self.hosts[name].run(f"ss -Htn state {state} {end} = {PORT}").splitlines()
         return sorted(line.split()[2] for line in lines)
 

@@ -87,7 +87,7 @@ def test_ipv6_needs_a_secret_and_a_peer_there(run, tmp_path, fake_names, asked, 
             assert node.host == expected[0]
 
     run(main())
-    assert caplog.text.count("the bus can't listen on IPv6: Address already in use") == len(expected) - 1
+    assert caplog.text.count("the peer port can't listen on IPv6: Address already in use") == len(expected) - 1
 
 
 async def test_node_follows_the_address_of_a_peer_that_it_does_not_dial(tmp_path, fake_names) -> None:

@@ -41,7 +41,7 @@ def pauses():
     for _ in range(100):
         gc.collect()
         # A task that the child starts after it has loaded the state logs this line.
-        if requests[0]() is None and any("this node runs the program" in line for line in list(logged)):
+        if requests[0]() is None and any("this node runs the schema" in line for line in list(logged)):
             return
         yield 0.1
 

@@ -54,7 +54,7 @@ def pipe() -> Iterator[Pipe]:
 
 @pytest.fixture
 def started(pipe: Pipe, tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes], int, int]]:
-    """Gives a node that logs into the pipe, its client port and its bus port."""
+    """Gives a node that logs into the pipe, its client port and its peer port."""
     port, bus_port = unused_ports(2)
     command = serve_command(tmp_path / "node", port, bus_port, ["--node-timeout", "15000"])
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=pipe.write_end, start_new_session=True) as process:

@@ -70,7 +70,7 @@ class Process(ServedNode):
 
 
 class Gate:
-    """A proxy before a member's bus port. It ends the links between members that are `apart`."""
+    """A proxy before a member's peer port. It ends the links between members that are `apart`."""
 
     def __init__(self, process: Process, apart: set[frozenset[str]]) -> None:
         self._process = process

@@ -69,7 +69,7 @@ class Service(Cluster):
 
 
 async def assert_rejected(node: Node) -> None:
-    with pytest.raises(Rejected, match="runs another version of the program that lacks sell: update it first"):
+    with pytest.raises(Rejected, match="runs a schema that lacks sell: update it first"):
         await node.state.sell()
 
 
@@ -85,8 +85,8 @@ async def test_first_command_is_rejected_until_all_members_have_it(tmp_path: Pat
         await service.update(old, 2)
         node = await service.update(new, 1, 0)
         await assert_rejected(node)  # although all three have published the new program
-        assert node.status().agreement_waits_for == "all members to run the same program"
-        with pytest.raises(Rejected, match="not all members run the same program"):
+        assert node.status().agreement_waits_for == "all members to run the same schema"
+        with pytest.raises(Rejected, match="not all members run the same schema"):
             await node._machine.confirm_program()
         await service.update(new, 2)
         await service.until_agreed()

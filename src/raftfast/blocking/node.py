@@ -372,7 +372,7 @@ class Node[S: State | None = Any](Wrapper[_node.Node[Any]]):
 
     @property
     def bus_port(self) -> int:
-        """The port of the bus. If 0 was requested, the actual port after the start."""
+        """The peer port. If 0 was requested, the actual port after the start."""
         return self._inner.bus_port
 
     @property
@@ -422,7 +422,7 @@ class Node[S: State | None = Any](Wrapper[_node.Node[Any]]):
 
     @property
     def members(self) -> tuple[str, ...]:
-        """The names of the members: their entries in `peers`, or else their bus addresses."""
+        """The names of the members: their entries in `peers`, or else their peer addresses."""
         return self._read(lambda: self._inner.members)
 
     @property

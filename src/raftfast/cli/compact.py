@@ -23,7 +23,7 @@ def command(address: str | None, is_for_all: bool, access: Access) -> None:
     """Compact the log of a running member now.
 
     The member stores a snapshot, and drops the applied log from its disk. It needs no quorum for that. HOST:PORT is its
-    bus port; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR.
+    peer port; the default is one from RAFTFAST_PEERS, or that of RAFTFAST_DIR.
 
     The command waits as long as the member works and answers. It prints the sizes on disk before and after, and the
     time. If you interrupt it, the current compaction continues, and `raftfast status` shows it.

@@ -28,7 +28,7 @@ def place_of(name: str) -> tuple[str, int]:
 class PeerNames:
     """The `peers` that a user configures: the `host:port` of each process, sorted and without duplicates.
 
-    The port is the bus port, and IPv6 addresses have no brackets. `listed` is empty if the node has no `peers`.
+    The port is the peer port, and IPv6 addresses have no brackets. `listed` is empty if the node has no `peers`.
     """
 
     listed: tuple[str, ...] = ()

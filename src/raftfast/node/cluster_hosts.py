@@ -34,14 +34,14 @@ async def look_up_ahead(engine: Engine) -> None:
 
 
 async def listen_on_ipv6(member: Member, listener: Listener) -> None:
-    """Waits until a host of the cluster has an IPv6 address, and then opens the bus port on IPv6 too."""
+    """Waits until a host of the cluster has an IPv6 address, and then opens the peer port on IPv6 too."""
     while not (needed := [ip for host in _hosts_of(member) for ip in _ipv6_of(host)]):
         await asyncio.sleep(member.config.heartbeat_interval if member.raft.leader_id is None else _CHECK_SECONDS)
     ip = "::1" if all(each.is_loopback for each in needed) else "::"
     try:
         listener.add_address(ip, listener.port)
     except OSError as error:
-        logging.getLogger("raftfast.net").warning("the bus can't listen on IPv6: %s", reason_of(error))
+        logging.getLogger("raftfast.net").warning("the peer port can't listen on IPv6: %s", reason_of(error))
 
 
 def _ipv6_of(host: str) -> list[IPv6Address]:

@@ -54,7 +54,7 @@ class RawMachine:
         raise ConfigError("this node has no commands: pass state=")
 
     async def confirm_program(self) -> str:
-        raise Rejected("this node has no State with commands, so there is no program to agree on")
+        raise Rejected("this node has no State with commands, so there is no schema to agree on")
 
     def programs(self) -> None: ...
     def check_bytes(self) -> None: ...

@@ -95,7 +95,7 @@ class Simulation:
     - At the end, a second process with another hash seed applies all commands again. If it can't create the state, a
       warning says so, and only this check is left out.
     - A snapshot that is read later still has the state of the moment at which it was taken. A state restored from it,
-      in pieces of any size, is the same. `restore(())` gives the initial state.
+      in chunks of any size, is the same. `restore(())` gives the initial state.
     - No command changes a typed state and then raises. The commands of an atomic state are also made to fail at
       random points. Each job of an `Outbox` reaches its queue once.
     - None of the three methods of a `StateMachine` raises.

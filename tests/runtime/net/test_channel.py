@@ -163,7 +163,7 @@ async def test_members_use_the_best_channel_binding_that_both_have(
         listener = await listen(HOST, 0, theirs, CONFIG, auth=there)
         dialer = new_dialer(ours, here, listener.port)
         await ours.until(lambda ours=ours: ours.failed)
-        assert "update Python" in ours.failed[0][1]
+        assert "upgrade Python" in ours.failed[0][1]
         assert not ours.opened + theirs.opened
         await close_all(dialer, listener)
 

@@ -120,7 +120,7 @@ async def test_system_that_does_not_tell_the_user_stays_open_and_warns(monkeypat
     with socket.socket() as own:
         assert await is_accepted(listener, own)
     await listener.close()
-    assert "all its users can reach the bus" in caplog.text
+    assert "all its users can reach the peer port" in caplog.text
 
 
 @linux_only

@@ -31,7 +31,7 @@ ALL = -1
 
 @pytest.fixture(autouse=True)
 def ahead(monkeypatch: pytest.MonkeyPatch) -> dict[int, float]:
-    """Gives the seconds by which the wall clocks are ahead: all by the key ALL, and each further by its bus port."""
+    """Gives the seconds by which the wall clocks are ahead: all by the key ALL, and each further by its peer port."""
     offsets = defaultdict[int, float](float)
     init = ClockWatch.__init__
 

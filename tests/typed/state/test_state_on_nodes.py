@@ -117,9 +117,7 @@ async def test_new_command_is_rejected_until_all_members_have_it(tmp_path: Path)
         await cluster.wait_until(lambda: said(cluster) == [True, True, False])
         error = await error_of(shop.take_back(1))
         assert isinstance(error, Rejected)
-        assert re.fullmatch(
-            r"\S+ runs another version of the program that lacks take_back: update it first", str(error)
-        )
+        assert re.fullmatch(r"\S+ runs a schema that lacks take_back: update it first", str(error))
         tables = cluster.nodes[0]._machine.access().tables
         await tables.write("versions", {}, {"a member that was lost": ""}, 0.0)
         for kind in (NewShop, OldShop, NewShop):  # a rollback works as long as nobody has called the command

@@ -107,7 +107,7 @@ def checked_place(
 ) -> ListenAddress:
     """Returns the addresses for these arguments of `Node`. Raises ConfigError or TypeError."""
     if listen is not None and bus_port is not None:
-        raise ConfigError("listen already contains the bus port: do not pass bus_port as well")
+        raise ConfigError("listen already contains the peer port: do not pass bus_port as well")
     if listen is not None:
         if checked_text("listen", listen).lstrip().startswith(":"):  # only a port
             listen = (f"[{host}]" if ":" in host else host or "0.0.0.0") + listen.lstrip()
@@ -123,7 +123,7 @@ def checked_place(
         bus_port = 0  # a single node needs no known port, and several may run on this machine
     port = 7000 if port is None else port
     if bus_port is None and checked_port("port", port) + BUS_PORT_OFFSET > 65535:
-        raise ConfigError(f"port {port} leaves no valid bus port ({port + BUS_PORT_OFFSET}): pass bus_port")
+        raise ConfigError(f"port {port} leaves no valid peer port ({port + BUS_PORT_OFFSET}): pass bus_port")
     addresses = ListenAddress(
         checked_text("host", host),
         checked_port("port", port),

@@ -1,4 +1,4 @@
-"""Connections between nodes: links that carry messages, the listener on the bus port, and the dialer.
+"""Connections between nodes: links that carry messages, the listener on the peer port, and the dialer.
 
 This package does not depend on consensus, on the cluster's state or on the disk.
 """

@@ -109,7 +109,7 @@ class Handshake(asyncio.Protocol):
     def _begin_proof(self) -> None:
         self._binding = binding_of(self._tls)
         if not self._binding:
-            raise ProtocolError("it shares no TLS channel binding with this node; update Python and raftfast on both")
+            raise ProtocolError("it shares no TLS channel binding with this node; upgrade Python and raftfast on both")
         if self._side == "dialer":
             self._tls.write(proof_frame(self._auth.proofs("dialer", self._binding)))
 

@@ -92,7 +92,7 @@ class Outbox[T](JobField):
         agreed = inner.schema.agreed
         if agreed is not None and self.field not in agreed.fields:  # the agreement would discard the job
             raise RuntimeError(
-                f"{inner.plan.name}.{self.field} can't take a job until the cluster has agreed on this program; see "
+                f"{inner.plan.name}.{self.field} can't take a job until the cluster has agreed on this schema; see "
                 "docs/updating.md"
             )
         values = self._values or self.values

@@ -96,7 +96,7 @@ class Conversion:
             forms = {name: self._forms[name] for name in names}
             self._copies.update(apply_details(forms, new, stored, self._classes_for(self._forms.values())))
         except (TypeError, ValueError) as error:  # a value of no supported type stays until a command replaces it
-            _log.warning("an update can't keep the shared objects of the state: %s", error)
+            _log.warning("a schema migration can't keep the shared objects of the state: %s", error)
             return
         held = {name: [self._values[name]] for name in new}
         self._values.update({name: self._forms[name].in_place_of(held[name][0], new[name]) for name in new})

@@ -1,4 +1,4 @@
-"""Lets clients that run another program delay the agreement on a new one, for a limited time.
+"""Lets clients that run another schema delay the agreement on a new one, for a limited time.
 
 Each member lists the programs of its clients in a table. A program stays listed for a while after its last client has
 left, also across a restart of the member. So a client that changes to another member is never missing from the table.

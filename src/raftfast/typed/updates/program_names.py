@@ -43,9 +43,9 @@ def log_changes(before: Programs | None, now: Programs) -> None:
     """Logs what has changed. `before` is None for the first call of a node."""
     if before is None:
         agreed = "none yet" if now.agreed is None else now.agreed
-        _log.info("this node runs the program %s; the cluster has agreed on %s", now.own, agreed)
+        _log.info("this node runs the schema %s; the cluster has agreed on %s", now.own, agreed)
     for member, name in now.members.items():
         if name != (now.own if before is None else before.members.get(member, now.own)):
-            _log.info("%s runs the program %s", member, name)
+            _log.info("%s runs the schema %s", member, name)
     if before is not None and now.agreed != before.agreed:
-        _log.info("the cluster has agreed on the program %s", now.agreed)
+        _log.info("the cluster has agreed on the schema %s", now.agreed)

@@ -39,7 +39,7 @@ _log = logging.getLogger("raftfast.node")
 
 
 def _lacks(place: str, what: str) -> Rejected:
-    return Rejected(f"{place} runs another version of the program that lacks {what}: update it first")
+    return Rejected(f"{place} runs a schema that lacks {what}: update it first")
 
 
 def _is_recorded(program: Program, agreed: Program) -> bool:
@@ -75,7 +75,7 @@ class Versions:
         self._has_tried = False
         self._stateless_at: dict[str, int] = {}
         """The members that last answered that they have no program, each with its revision in the table then."""
-        self._failures = Failures("publish the program", facts.log)
+        self._failures = Failures("publish the schema", facts.log)
         self._recording = asyncio.Lock()
         self._delay = AgreementDelay(tables, facts)
         self._is_held = False
@@ -93,7 +93,7 @@ class Versions:
         tables.listen(PROGRAM, self._changed, facts.closing)
         self._state.on_plan = self._describe_own
         self._describe_own()
-        run_until(facts.closing, "publish the program", self._keep_publishing, facts.log)
+        run_until(facts.closing, "publish the schema", self._keep_publishing, facts.log)
 
     @property
     def is_needed(self) -> bool:
@@ -164,7 +164,7 @@ class Versions:
                 await asyncio.sleep(_RETRY_SECONDS / 10)
                 self._facts.refuse_if_closed()
             else:
-                raise Rejected("the members have agreed on no program: start them with the same state= as this client")
+                raise Rejected("the members have agreed on no schema: start them with the same state= as this client")
         try:
             return self._encode(spec, args, kwargs)
         except Lacking:
@@ -191,9 +191,9 @@ class Versions:
             except Lacking as error:
                 return _lacks(place, str(error))
         if self._runs_one_program(self.programs()) and (end := self._delay.waits_for()):
-            return Rejected(f"{lacking} can't be used until the cluster has agreed on this program: it waits for {end}")
+            return Rejected(f"{lacking} can't be used until the cluster has agreed on this schema: it waits for {end}")
         who = "members and clients" if self._facts.is_client or self._clients.are_delaying else "members"
-        return Rejected(f"{lacking} can't be used until all {who} run the same version of the program: update them")
+        return Rejected(f"{lacking} can't be used until all {who} run the same schema: update them")
 
     # ------------------------------------------------------------------ what the members have
 
@@ -263,16 +263,16 @@ class Versions:
         is_settled = not stateless and (programs.agreed is None or set(members.values()) <= {programs.agreed})
         waits_for = "" if is_settled else self._waits_for(programs)
         if self._is_atomic_due():
-            waits_for = waits_for or ("the members to run this program" if is_settled else "")
+            waits_for = waits_for or ("the members to run this schema" if is_settled else "")
             waits_for = waits_for and f"{waits_for}; commands are not atomic until then"
         return programs._replace(waits_for=waits_for)
 
     def _waits_for(self, programs: Programs) -> str:
         if not self._runs_one_program(programs):
-            return "all members to run the same program"
+            return "all members to run the same schema"
         if self._is_atomic_due() and self._facts.next_level < since.ATOMIC:
             return f"level {since.ATOMIC}, which needs all nodes to be upgraded and not pinned by max_level"
-        return self._delay.waits_for() or ("clients that run another program" if self._clients.are_delaying else "")
+        return self._delay.waits_for() or ("clients that run another schema" if self._clients.are_delaying else "")
 
     def _is_atomic_due(self) -> bool:
         """Returns whether this node or a member has an atomic class, although commands are not atomic."""
@@ -300,7 +300,7 @@ class Versions:
     # ------------------------------------------------------------------ publishing
 
     async def _keep_publishing(self) -> None:
-        await repeat("publish the program", self._publish_if_due, _RETRY_SECONDS, self._facts.log)
+        await repeat("publish the schema", self._publish_if_due, _RETRY_SECONDS, self._facts.log)
 
     async def _publish_if_due(self) -> None:
         if not (self.is_needed and self._facts.is_ready):
@@ -376,11 +376,11 @@ class Versions:
         programs = self.programs()
         if not self._runs_one_program(programs):
             listed = ", ".join(f"{member} runs {name}" for member, name in programs.members.items())
-            raise Rejected(f"not all members run the same program: {listed}")
+            raise Rejected(f"not all members run the same schema: {listed}")
         if self._is_atomic_due() and self._facts.next_level < since.ATOMIC:
             raise Rejected(f"the agreement waits for {programs.waits_for}")
         if programs.agreed not in (None, self._name):
-            raise Rejected("a member has changed its program meanwhile: try again")
+            raise Rejected("a member has changed its schema meanwhile: try again")
         return self._name
 
     def _must_wait(self, program: Program | None, published: dict[str, int]) -> bool:
@@ -392,7 +392,7 @@ class Versions:
         self._is_held = self._delay.holds(published if is_new else None)
         if self._is_held and not was_held:
             end = self._delay.waits_for()
-            _log.warning("all members run the program %s; the agreement on it waits for %s", self._name, end)
+            _log.warning("all members run the schema %s; the agreement on it waits for %s", self._name, end)
         return self._clients.delay(is_due=is_change) or self._is_held
 
     async def _record(self, *, is_confirmed: bool = False) -> None:

@@ -1,4 +1,4 @@
-"""Keeps the end of a lock or job behind the typed calls that wait for the agreement on the program.
+"""Keeps the end of a lock or job behind the typed calls that wait for the agreement on the schema.
 
 The node sends its commands in order. But these calls are no commands yet, because the agreement decides their form.
 """
@@ -39,7 +39,7 @@ class WaitingCalls:
         while pending:
             _, pending = await asyncio.wait(pending, timeout=self._facts.config.proposal_timeout)
             if pending and not self._facts.is_ready:
-                raise Dropped("the command was not sent: earlier calls wait for the agreement on the program")
+                raise Dropped("the command was not sent: earlier calls wait for the agreement on the schema")
 
     def then[T](self, send: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         """Calls `send` after `until_proposed`, or at once if no call waits."""
