@@ -134,11 +134,11 @@ async def test_table_does_not_call_new_members_outdated(tmp_path: Path, cli) -> 
         reports = json.loads((await cli("status", members.names[0], "--json")).out)["members"]
         assert [report["last_compaction"]["reason"] for report in reports] == ["outdated"] * 2
         out = (await cli("status", members.names[0])).out
-        assert (out.count("  housekeeping\n"), out.count("outdated")) == (2, 0)
+        assert (out.count("  upkeep\n"), out.count("outdated")) == (2, 0)
     finally:
         await members.close()
     running = {"reason": "outdated", "written_bytes": 0, "expected_bytes": 0, "seconds": 0.0}
-    assert compaction_progress(running).startswith("is compacting (housekeeping)")
+    assert compaction_progress(running).startswith("is compacting (upkeep)")
 
 
 async def test_members_take_turns_and_the_current_leader_is_last(tmp_path: Path, cli) -> None:

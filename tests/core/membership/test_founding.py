@@ -231,7 +231,7 @@ def test_new_founding_is_made_if_a_founder_lost_its_folder_before_the_start() ->
     world.until(lambda: is_one(world))
     assert not ids_of(world) & before
     assert any("a founder has lost its data directory" in text for text in world["a"].said)
-    assert any("the founding can't be completed: started over as" in text for text in world["b"].said)
+    assert any("the bootstrap can't be completed: started over as" in text for text in world["b"].said)
 
 
 def test_founder_names_all_founders_if_it_dials_a_node_by_its_id() -> None:
@@ -279,7 +279,7 @@ def test_partly_written_founding_is_given_up() -> None:
     world.release()
     world.until(lambda: is_one(world))
     assert a.id != before
-    assert any("the founding was only partly written" in text for text in a.said)
+    assert any("the bootstrap was only partly written" in text for text in a.said)
 
 
 def test_late_entry_of_a_former_founder_is_ignored() -> None:

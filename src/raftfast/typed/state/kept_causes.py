@@ -55,7 +55,7 @@ class KeptWatch:
             plan.warn(
                 (plan, self._name, KeptWatch),
                 f"{len(values):,} values of {field} stay objects, which makes commands, snapshots and restarts slow. "
-                f"Most have {cause}; see docs/embedding.md",
+                f"Most have {cause}; see docs/objects.md",
             )
 
 
