@@ -31,7 +31,7 @@ HIDDEN = {
 CREATED_BY_USERS = {"BlockingCluster", "Cluster", "FrameDecoder", "Node", "NodeCollector", "RaftLog", "Simulation"}
 """The reference shows the arguments of these classes, and the fields of records. It hides other constructors."""
 
-CITED_PAGES = {"PROTOCOL": "The cluster bus", "NODESCONF": "nodes.conf"}
+CITED_PAGES = {"PROTOCOL": "The peer protocol", "NODESCONF": "nodes.conf"}
 """Docstrings cite sections of two pages, as in "PROTOCOL 6.3". These are the titles of the pages."""
 
 SECTION = r"(?:\d+(?:\.\d+)?|A)\b"
