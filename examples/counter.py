@@ -12,7 +12,7 @@ import raftfast
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 
 
-class Counter(raftfast.State):
+class Counter(raftfast.State, atomic=True):
     value: int = 0
 
     @raftfast.command
