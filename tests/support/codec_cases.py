@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter, OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
@@ -143,6 +144,15 @@ CASES: list[tuple[Any, Any]] = [
     (list[deque[timedelta]], [deque(), deque(maxlen=0), deque([timedelta.min, timedelta(1, 0, -1)], 3)]),
     (dict[str, datetime], {"a": datetime(2026, 1, 2, 3, 4, 5, 6, ZoneInfo("America/St_Johns"))}),
     (tuple[IPv4Address, IPv6Network, Route | None], (IPv4Address(7), IPv6Network("::/8"), Route([Point()]))),
+    (tuple[list[bytes], IPv4Address], ([b"", b"a", b"ab", bytes(range(200, 251))], IPv4Address("255.10.0.199"))),
+    (list[float], [1e-05, -2.5e-100, 1e-05 / 3, 1.5e16, 9e307]),
+    (
+        list[datetime],
+        [
+            datetime(2026, 10, 25, 2, 30, fold=fold, tzinfo=ZoneInfo(name))
+            for name, fold in [("Europe/Berlin", 0), ("Europe/Berlin", 1), ("UTC", 0), ("Etc/GMT+5", 0)]
+        ],
+    ),
 ]
 
 if find_spec("pydantic"):
@@ -175,6 +185,16 @@ ODD_TEXTS = [
     b'["Negated",{"op":"not","terms":["str","a",1]}]',
     b"[" * 200 + b"]" * 200,
 ]
+
+
+def with_usual_floats(text: bytes) -> bytes:
+    """Respells each float of 16 or 17 digits, whose last ones a row keeps unchecked: see codec_canonical.pxi."""
+
+    def respelled(number: re.Match[bytes]) -> bytes:
+        digits = number[1].replace(b".", b"").lstrip(b"0")
+        return repr(float(number[0])).encode() if len(digits) in (16, 17) else number[0]
+
+    return re.sub(rb"(?<!\d)(\d++\.\d++)(?:e[+-]\d+)?", respelled, text)
 
 
 def updated_forms(key: type, hint: Any, value: Any, twin: ModuleType) -> tuple[Form, Form]:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import math
 import pickle
+import struct
+import zoneinfo
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from ipaddress import IPv4Address
+from pathlib import Path
 from random import Random
 from typing import Any, Literal, NamedTuple
 from uuid import UUID
@@ -21,8 +25,10 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 import raftfast
+from codec_cases import with_usual_floats
 from raftfast.typed.large_dict.form import LargeForm
-from raftfast.typed.values import codec_py
+from raftfast.typed.values import codec, codec_py
+from raftfast.typed.values.builtin_types import KEPT_ZONES
 from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form, Unreadable, form_of
 
 pytestmark = [pytest.mark.medium, pytest.mark.skipif(not raftfast.COMPILED, reason="the pure twin keeps no text")]
@@ -55,14 +61,17 @@ def some_int(chance: Random) -> int:
 
 
 def some_float(chance: Random) -> float:
-    number = chance.choice([1, -1]) * 10 ** chance.uniform(-4, 10)
-    return chance.choice([number, round(number, 2), int(number), 1.8e9 + chance.random()])
+    number = chance.choice([1, -1]) * 10 ** chance.choice([chance.uniform(-7, 18), chance.uniform(-307, 307)])
+    return chance.choice(
+        [number, round(number, 2), float(f"{number:.2g}"), int(number) % 10**30, 1.8e9 + chance.random()]
+    )
 
 
 def some_datetime(chance: Random) -> datetime:
     if chance.random() < 0.3:
         moment = datetime(1980, 1, 1) + timedelta(days=chance.uniform(0, 30_000))
-        return moment.replace(tzinfo=ZoneInfo(chance.choice(["Europe/Berlin", "America/St_Johns", "UTC"])))
+        zone = ZoneInfo(chance.choice(["Europe/Berlin", "America/St_Johns", "UTC"]))
+        return moment.replace(tzinfo=zone, fold=chance.randrange(2))
     zone = chance.choice([None, UTC, timezone(timedelta(minutes=chance.randrange(-1439, 1440)))])
     moment = datetime.min + chance.random() * (datetime.max - datetime.min)
     return moment.replace(tzinfo=zone, microsecond=chance.choice([0, 1, moment.microsecond]))
@@ -73,6 +82,8 @@ USUAL: dict[Any, Callable[[Random], object]] = {
     int: some_int,
     float: some_float,
     bool: lambda chance: chance.random() < 0.5,
+    bytes: lambda chance: chance.randbytes(chance.randrange(60)),
+    IPv4Address: lambda chance: IPv4Address(chance.getrandbits(chance.randrange(33))),
     Decimal: lambda chance: Decimal(f"{some_int(chance)}E-{chance.randrange(6)}"),
     date: lambda chance: some_datetime(chance).date(),
     datetime: some_datetime,
@@ -99,7 +110,12 @@ USUAL: dict[Any, Callable[[Random], object]] = {
 
 EDGES: dict[Any, list[str]] = {
     int: ["-10", "0"],
-    float: ["-0.0", "0.00011", "10.105", "9999999.99999999", "900719925474099.9", "1798761600.1234567"],
+    float: [
+        *("-0.0", "0.00011", "10.105", "9999999.99999999", "900719925474099.9", "1798761600.1234567"),
+        *("1e-05", "1.5e+16", "9e+307", "1.2345678901234e-307"),
+    ],
+    bytes: ['""', '"AA=="', '"+/8="', '"azAZ09+/"'],
+    IPv4Address: ['"0.10.255.199"', '"25.250.1.0"'],
     str: ['"a\\n\\"é"', '"\\u0001"', '"1234567\\\\"'],
     Decimal: ['"-10.000001"', '"0.000001"', '"0.00000"', '"10"'],
     date: ['"2000-02-29"', '"2024-02-29"', '"0001-10-31"', '"2023-01-31"'],
@@ -108,6 +124,7 @@ EDGES: dict[Any, list[str]] = {
         '"2000-10-10T20:00:00-20:50"',
         '"2026-03-29T02:30:00+01:00[Europe/Berlin]"',  # the clocks skip this time
         '"2026-10-25T02:30:00+01:00[Europe/Berlin][fold=1]"',
+        '"2026-01-01T00:00:00.000100+00:00[UTC]"',
     ],
     timedelta: ["0", "-9999999999999999999", "86399999999999999999"],
     deque[int]: ["[null,[1]]", "[2,[1,2]]", "[0,[]]", "[999999999,[]]"],
@@ -136,7 +153,7 @@ def is_kept(hint: Any, text: bytes, depth: int = MAX_STORED_DEPTH) -> bool:
 def written_again(form: Form, text: bytes) -> bytes | None:
     """Returns None if the form refuses the text."""
     try:
-        return form.encode(form.decode_pieces([text]))
+        return with_usual_floats(form.encode(form.decode_pieces([text])))
     except ValueError, Unreadable:
         return None
 
@@ -152,10 +169,12 @@ def test_check_and_writer_agree(hint: Any, seed: int) -> None:
         text = pure.encode(value)
         assert form_of(hint).encode(value) == text
         assert is_kept(hint, text)
+        assert pure.encode(form_of(hint).decode(text)) == text
         at = chance.randrange(len(text))
         changed = text[:at] + chance.choice(CHANGES) + text[at + chance.randrange(2) :]
+        assert codec.without_offsets(changed) == codec_py.without_offsets(changed)
         if is_kept(hint, changed):
-            assert written_again(pure, changed) == changed
+            assert written_again(pure, changed) == with_usual_floats(changed)
 
 
 @pytest.mark.parametrize("hint", EDGES, ids=str)
@@ -176,15 +195,15 @@ def test_each_text_near_an_edge_is_restored_or_refused_as_in_a_dict(hint: Any) -
 
 @with_seeds
 @given(st.integers())
-def test_long_float_is_kept_only_as_its_repr(seed: int) -> None:
+def test_float_of_up_to_15_digits_is_kept_only_as_its_repr(seed: int) -> None:
     chance = Random(seed)
     for _ in range(5000):
-        power = chance.choice([2.0 ** chance.randrange(-14, 55), 10.0 ** chance.randrange(-4, 17)])
-        number = chance.choice([power + chance.randrange(-9, 9) * math.ulp(power), 10 ** chance.uniform(-5, 17)])
-        for digits in (15, 16, 17, 18):
-            text = f"{number:#.{digits}g}"[:-1] + chance.choice("0123456789")
-            if "." in text and is_kept(float, text.encode()):
-                assert repr(float(text)) == text
+        power = chance.choice([2.0 ** chance.randrange(-20, 60), 10.0 ** chance.randrange(-323, 309)])
+        number = chance.choice([power + chance.randrange(9) * math.ulp(power), 10 ** chance.uniform(-7, 18)])
+        for digits in (1, 2, 14, 15):
+            for text in (f"{number:.{digits}g}", f"{number:.{digits - 1}e}"):
+                if not text.isdigit() and is_kept(float, text.encode()):
+                    assert repr(float(text)) == text
 
 
 @pytest.mark.parametrize("size", [40, 41, 5000])
@@ -207,13 +226,70 @@ def test_time_is_kept_only_with_the_offset_that_its_zone_has_here() -> None:
     assert not is_kept(datetime, text.replace(b"Berlin", b"Bonn"))
 
 
-@pytest.mark.parametrize("first_zone", [0, 63, 64, 150])
-def test_rows_after_a_time_zone_are_kept_too(first_zone: int) -> None:
-    """Most rows are checked without the GIL, which a zone needs."""
-    zones = [UTC] * first_zone + [ZoneInfo("Asia/Tokyo")] * (200 - first_zone)
-    form = form_of(dict[str, datetime])
-    text = form.encode({f"{at}": datetime(2026, 1, 1, tzinfo=zone) for at, zone in enumerate(zones)})
-    assert form.codec.canonical_rows(text, 1, len(text), MAX_STORED_DEPTH)[1] == len(text) - 1
+@pytest.mark.parametrize("wrong", [0, 63, 64, 150, 599])
+def test_rows_are_kept_up_to_the_first_wrong_offset(wrong: int) -> None:
+    """Most rows are checked without the GIL, and their zones afterwards. There are more zones than slots for them."""
+    zones = [ZoneInfo(name) for name in sorted(zoneinfo.available_timezones())]
+    form = form_of(dict[str, list[datetime]])
+    times = [datetime(2026, 1, 1, tzinfo=zones[at % len(zones)]) for at in range(600)]
+    rows = [form.encode({f"{at}": [times[0], time]})[1:-1] for at, time in enumerate(times)]
+    KEPT_ZONES.clear()
+
+    def kept_bytes() -> int:
+        text = b",".join([*rows, b""])
+        return form.codec.canonical_rows(text, 0, len(text), MAX_STORED_DEPTH)[1]
+
+    assert kept_bytes() == len(b",".join(rows))
+    at = rows[wrong].rindex(b"[") - 1
+    rows[wrong] = rows[wrong][:at] + b"1" + rows[wrong][at + 1 :]
+    assert kept_bytes() == len(b",".join(rows[:wrong]))
+
+
+def test_zone_may_change_twice_within_a_minute(tmp_path: Path) -> None:
+    noon = datetime(2026, 1, 1, 12)
+    begins = int(noon.replace(tzinfo=UTC).timestamp())
+    counts = struct.pack(">6l", 0, 0, 0, 2, 2, 4)
+    changes = struct.pack(">2l2B", begins + 10, begins + 20, 1, 0)
+    (tmp_path / "Blink").write_bytes(
+        b"TZif" + bytes(16) + counts + changes + struct.pack(">lBBlBB4s", 0, 0, 0, 60, 0, 0, b"BLT")
+    )
+    zoneinfo.reset_tzpath([tmp_path])
+    try:
+        times = [(noon + timedelta(seconds=at)).replace(tzinfo=ZoneInfo("Blink")) for at in range(120)]
+        texts = [form_of(datetime).encode(time) for time in times]
+        assert sum(b"+00:01" in text for text in texts) == 10
+        assert all(is_kept(datetime, text) for text in texts)
+        assert [is_kept(datetime, text.replace(b"+00:01", b"+00:00")) for text in texts] == [
+            b"+00:01" not in text for text in texts
+        ]
+    finally:
+        zoneinfo.reset_tzpath()
+        KEPT_ZONES.pop("Blink", None)
+
+
+@with_seeds
+@given(st.integers())
+def test_twins_remove_the_same_offsets(seed: int) -> None:
+    chance = Random(seed)
+    parts = [
+        b"+",
+        b"-",
+        b"01:00",
+        b"1",
+        b":",
+        b".",
+        b"[",
+        b"]",
+        b'"',
+        b"a/B_",
+        b"[fold=1]",
+        b"-02:30",
+        b'[a]"',
+        b"\xe9",
+    ]
+    for _ in range(3000):
+        text = b"".join(chance.choices(parts, k=chance.choice([3, 8, 300 * (chance.random() < 0.1)])))
+        assert codec.without_offsets(text) == codec_py.without_offsets(text)
 
 
 def test_too_deep_text_is_not_kept() -> None:

@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 
-from raftfast.typed.values.compared_texts import LooseReader, traits_of, without_offsets
+from raftfast.typed.values import codec
+from raftfast.typed.values.compared_texts import LooseReader, traits_of
 from raftfast.typed.values.shapes import DictShape
 
 from .pages import RowPages
@@ -31,7 +32,7 @@ def summed(
     notes = [{} if number in pages.kept_pages else pages.sums.setdefault(number, {}) for number in numbers]
 
     def of_page(number: int) -> Generator[bytes, None, Sums]:
-        texts = map(without_offsets, lines_of(number)) if has_times else lines_of(number)
+        texts = map(codec.without_offsets, lines_of(number)) if has_times else lines_of(number)
         if is_parsed:
             lines = []
             for text in texts:

@@ -4,7 +4,6 @@ No digest covers the offset of a named time zone, which comes from each machine'
 ignores the order of keys, which a loop over a set makes differ between processes.
 """
 
-import re
 from collections.abc import Generator, Iterable, Iterator
 from datetime import datetime, time
 from typing import NamedTuple
@@ -17,8 +16,6 @@ from .pieces import PIECE_BYTES, Part, finished
 from .records import RecordShape
 from .shapes import CollectionShape, ConvertedShape, DictShape, JsonShape, OptionalShape, Shape, TupleShape, parsed
 from .unions import UnionShape
-
-_OFFSET = re.compile(rb'[+-]\d\d:\d\d[\d:.]*+(?=\[[\w+/-]++\](?:\[fold=1\])?")')
 
 _STEP_BYTES = 1024
 """The text that is read between two pieces, at which the thread may wait for the event loop."""
@@ -48,16 +45,11 @@ def traits_of(shape: Shape) -> Traits:
     return traits
 
 
-def without_offsets(text: bytes) -> bytes:
-    """Takes a text that is not cut inside a string."""
-    return _OFFSET.sub(b"", text) if b']"' in text else text
-
-
 def compared_parts(shape: Shape, parts: Iterable[Part], *, is_loose: bool) -> Iterable[Part]:
     """Takes the parts of a value, and returns those that a digest covers. The second stage does all the work."""
     traits = traits_of(shape)
     if traits.has_times:
-        parts = [map(without_offsets, finished(list(parts)))]
+        parts = [map(codec.without_offsets, finished(list(parts)))]
     return [_loose_text(shape, finished(list(parts)))] if is_loose and traits.has_order else parts
 
 

@@ -1,4 +1,4 @@
-# Writes and reads the usual datetimes and timedeltas, a part of codec_c.pyx. `builtin_types` defines their texts.
+# Writes the usual datetimes and timedeltas, a part of codec_c.pyx. `builtin_types` defines their texts.
 
 cdef enum:
     DAY_SECONDS = 86400
@@ -24,7 +24,7 @@ cdef bint put_datetime(Output* out, object value, bint has_zones) except -1:
     cdef long long seconds = 0
     cdef bytes name = b""
     zone = value.tzinfo
-    if value.fold:
+    if datetime_fold(value):
         return False
     if zone is not None and zone is not UTC:
         if has_zones and type(zone) is ZoneInfo and type(key := zone.key) is str and key in KEPT_ZONES:
@@ -35,15 +35,15 @@ cdef bint put_datetime(Output* out, object value, bint has_zones) except -1:
         seconds = <long long>offset.days * DAY_SECONDS + <long long>offset.seconds
         if seconds % 60 or offset.microseconds or not -DAY_SECONDS < seconds < DAY_SECONDS:
             return False
-    cdef unsigned int microsecond = value.microsecond
+    cdef unsigned int microsecond = datetime_microsecond(value)
     cdef unsigned int minutes = max(seconds, -seconds) // 60
     check_limit(out, 19 + 7 * (microsecond > 0) + 6 * (zone is not None) + len(name) + 2 * (len(name) > 0))
-    put_padded(out, b'"', value.year, 4)
-    put_padded(out, b"-", value.month, 2)
-    put_padded(out, b"-", value.day, 2)
-    put_padded(out, b"T", value.hour, 2)
-    put_padded(out, b":", value.minute, 2)
-    put_padded(out, b":", value.second, 2)
+    put_padded(out, b'"', datetime_year(value), 4)
+    put_padded(out, b"-", datetime_month(value), 2)
+    put_padded(out, b"-", datetime_day(value), 2)
+    put_padded(out, b"T", datetime_hour(value), 2)
+    put_padded(out, b":", datetime_minute(value), 2)
+    put_padded(out, b":", datetime_second(value), 2)
     if microsecond:
         put_padded(out, b".", microsecond, 6)
     if zone is not None:
@@ -55,30 +55,6 @@ cdef bint put_datetime(Output* out, object value, bint has_zones) except -1:
         put_char(out, b"]")
     put_char(out, b'"')
     return True
-
-
-cdef object read_zoned(Input* source):
-    """Reads a datetime in quotes, with the name of a zone that was used before. Otherwise stays, and returns None."""
-    cdef Input rest = source[0]
-    cdef Input digits = source[0]
-    if not (skip_date(&rest) and skip_time(&rest) and peek(&rest) == b"["):
-        return None
-    zone = read_kept_zone(&rest)
-    if zone is None or not skip_char(&rest, b'"'):
-        return None
-    try:
-        if ZoneInfo(zone.key) is not zone:  # the program has cleared the cache. Arithmetic compares zones by identity
-            return None
-    except (KeyError, OSError):  # its file is gone too, which the shape reports
-        return None
-    cdef int year = read_padded(&digits, b'"', 4)
-    cdef int month = read_padded(&digits, b"-", 2)
-    cdef int day = read_padded(&digits, b"-", 2)
-    cdef int minutes = read_minutes(&digits, b"T")
-    cdef int second = read_padded(&digits, b":", 2)
-    cdef int microsecond = max(read_padded(&digits, b".", 6), 0)
-    source.at = rest.at
-    return datetime(year, month, day, minutes // 60, minutes % 60, second, microsecond, zone)
 
 
 cdef bint put_timedelta(Output* out, object value) except -1:
