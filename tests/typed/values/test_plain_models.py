@@ -84,7 +84,8 @@ def other_texts(text: str) -> list[str]:
     """Returns what another program may have written, or a damaged file may have."""
     stored = json.loads(text)
     others = [{key: value for key, value in stored.items() if key != gone} for gone in stored]
-    others += [stored | {FIELDS_SET: names} for names in (None, [], ["other"], list(stored), 3)]
+    some = sorted(stored)[::2]
+    others += [stored | {FIELDS_SET: names} for names in (None, [], ["other"], list(stored), some, some * 2, 3)]
     return [json.dumps(each, separators=(",", ":"), ensure_ascii=False) for each in others]
 
 
@@ -115,6 +116,12 @@ class Tags(pydantic.BaseModel):
     names: list[str]
 
 
+class Price(pydantic.BaseModel):
+    amount: Decimal
+    since: date
+    note: str = ""
+
+
 @pytest.mark.parametrize("model", [Tags(names=["names"]), pydantic.RootModel[list[int]]([1]), Private()])
 def test_model_that_was_read_is_whole_and_shares_nothing(model: pydantic.BaseModel) -> None:
     for form in forms_of(type(model)):
@@ -124,8 +131,8 @@ def test_model_that_was_read_is_whole_and_shares_nothing(model: pydantic.BaseMod
                 again.model_fields_set.clear()
 
 
-def test_compiled_codec_runs_no_python_code_for_a_plain_model() -> None:
-    for impl, form in zip(IMPLEMENTATIONS, forms_of(Tags), strict=True):
-        model = Tags(names=["a"])
+@pytest.mark.parametrize("model", [Tags(names=["a"]), Price(amount=Decimal("1.50"), since=date(2026, 1, 2))])
+def test_compiled_codec_runs_no_python_code_for_a_plain_model(model: pydantic.BaseModel) -> None:
+    for impl, form in zip(IMPLEMENTATIONS, forms_of(type(model)), strict=True):
         count = python_calls(form.codec.encode, model, 9) + python_calls(form.codec.decode, form.write(model), 9)
         assert (count == 0) == (impl == "c")

@@ -1,10 +1,11 @@
-# Writes the usual datetimes and timedeltas, a part of codec_c.pyx. `builtin_types` defines their texts.
+# Writes the usual dates, datetimes and timedeltas, a part of codec_c.pyx. `builtin_types` defines their texts.
 
 cdef enum:
     DAY_SECONDS = 86400
     MAX_DAYS = 100000000  # their microseconds fit 63 bits
 
 cdef object timezone = _datetime.timezone
+cdef object date_from_text = _datetime.date.fromisoformat
 cdef object ZoneInfo = _zoneinfo.ZoneInfo
 
 
@@ -17,6 +18,19 @@ cdef int put_padded(Output* out, char before, unsigned int number, int width) ex
         text[at] = 48 + number % 10
         number //= 10
     return put(out, text, width + 1)
+
+
+cdef inline int put_day(Output* out, object value) except -1:
+    """Writes the opening quote, and the date of a date or datetime."""
+    put_padded(out, b'"', date_year(value), 4)
+    put_padded(out, b"-", date_month(value), 2)
+    return put_padded(out, b"-", date_day(value), 2)
+
+
+cdef int put_date(Output* out, object value) except -1:
+    check_limit(out, 10)
+    put_day(out, value)
+    return put_char(out, b'"')
 
 
 cdef bint put_datetime(Output* out, object value, bint has_zones) except -1:
@@ -32,15 +46,15 @@ cdef bint put_datetime(Output* out, object value, bint has_zones) except -1:
         elif type(zone) is not timezone:
             return False
         offset = zone.utcoffset(value)
-        seconds = <long long>offset.days * DAY_SECONDS + <long long>offset.seconds
-        if seconds % 60 or offset.microseconds or not -DAY_SECONDS < seconds < DAY_SECONDS:
+        if not PyDelta_Check(offset):
+            return False
+        seconds = seconds_of(offset)
+        if seconds % 60 or timedelta_microseconds(offset) or not -DAY_SECONDS < seconds < DAY_SECONDS:
             return False
     cdef unsigned int microsecond = datetime_microsecond(value)
     cdef unsigned int minutes = max(seconds, -seconds) // 60
     check_limit(out, 19 + 7 * (microsecond > 0) + 6 * (zone is not None) + len(name) + 2 * (len(name) > 0))
-    put_padded(out, b'"', datetime_year(value), 4)
-    put_padded(out, b"-", datetime_month(value), 2)
-    put_padded(out, b"-", datetime_day(value), 2)
+    put_day(out, value)
     put_padded(out, b"T", datetime_hour(value), 2)
     put_padded(out, b":", datetime_minute(value), 2)
     put_padded(out, b":", datetime_second(value), 2)

@@ -124,46 +124,48 @@ cdef object read_zoned(Input* source):
     return datetime_of(&time, microsecond, zone)
 
 
-cdef inline bint is_in_names(char byte) noexcept:
-    return ord("a") <= (byte | 32) <= ord("z") or b"/" <= byte <= b"9" or byte in b"_+-"
+cdef bint IS_IN_NAMES[256]  # of zones
+IS_IN_NAMES = [byte < 128 and chr(byte).isalnum() or chr(byte) in "_+-/" for byte in range(256)]
 
 
-cdef inline Py_ssize_t offset_size(Input source) noexcept:
-    """Takes the position of a bracket. Returns the bytes of the offset in front of it if a zone follows, or else 0."""
-    cdef Py_ssize_t bracket = source.at, start = source.at
-    while start and (b"0" <= source.data[start - 1] <= b":" or source.data[start - 1] == b"."):
-        start -= 1
-    if not start or source.data[start - 1] not in b"+-":
-        return 0
-    source.at = start - 1
-    if read_padded(&source, peek(&source), 2) < 0 or read_padded(&source, b":", 2) < 0:
-        return 0
-    source.at = bracket + 1
-    while is_in_names(peek(&source)):
-        source.at += 1
-    if source.at > bracket + 1 and (skip(&source, ']"', 2) or skip(&source, '][fold=1]"', 10)):
-        return bracket - start + 1
-    return 0
+cdef inline bint is_digit(char byte) noexcept:
+    return b"0" <= byte <= b"9"
+
+
+cdef inline const char* offset_before(const char* first, const char* bracket, const char* stop) noexcept:
+    """Returns the sign of the offset in front of a bracket if a zone begins there, or else NULL."""
+    cdef const char* at = bracket
+    while at > first and (b"0" <= (at - 1)[0] <= b":" or (at - 1)[0] == b"."):
+        at -= 1
+    if at == first or bracket - at < OFFSET_BYTES - 1 or (at - 1)[0] not in b"+-" or at[2] != b":":
+        return NULL
+    if not (is_digit(at[0]) and is_digit(at[1]) and is_digit(at[3]) and is_digit(at[4])):
+        return NULL
+    cdef const char* end = bracket + 1
+    while end < stop and IS_IN_NAMES[<unsigned char>end[0]]:
+        end += 1
+    cdef Input rest = Input(end, stop - end, 0, NULL)
+    return at - 1 if end > bracket + 1 and (skip(&rest, ']"', 2) or skip(&rest, '][fold=1]"', 10)) else NULL
 
 
 def without_offsets(bytes text not None):
-    cdef Input source = Input(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), 0, NULL)
-    cdef const char* bracket
-    cdef Py_ssize_t size, copied = 0
+    cdef const char* copied = PyBytes_AS_STRING(text)
+    cdef const char* stop = copied + PyBytes_GET_SIZE(text)
+    cdef const char* at = copied
+    cdef const char* sign
     cdef Output out
     begin_output(&out, 0)
     try:
-        while (bracket := <const char*>memchr(source.data + source.at, c"[", source.size - source.at)) != NULL:
-            source.at = bracket - source.data
-            if size := offset_size(source):
-                if not copied and source.size > out.capacity:
-                    grow(&out, source.size)
-                put(&out, source.data + copied, source.at - size - copied)
-                copied = source.at
-            source.at += 1
-        if not copied:
+        while (at := <const char*>memchr(at, c"[", stop - at)) != NULL:
+            if (sign := offset_before(copied, at, stop)) != NULL:
+                if stop - copied > out.capacity - out.size:
+                    grow(&out, stop - copied)
+                put(&out, copied, sign - copied)
+                copied = at
+            at += 1
+        if copied == PyBytes_AS_STRING(text):
             return text
-        put(&out, source.data + copied, source.size - copied)
+        put(&out, copied, stop - copied)
         return PyBytes_FromStringAndSize(out.data, out.size)
     finally:
         end_output(&out)
