@@ -2,11 +2,14 @@
 
 import gc
 import sys
+import weakref
 from collections import Counter, deque
 from contextlib import suppress
 from copy import copy, deepcopy
 from inspect import ismemberdescriptor
 from typing import Any
+
+from .row_types import Kept
 
 CONTAINERS = (dict, frozendict, list, tuple, set, frozenset, deque)
 
@@ -43,6 +46,15 @@ def held_parts(values: dict[Any, Any], key: Any, known: int, opened: tuple[type,
     *counts, unused = map(sys.getrefcount, parts.values())
     held = [parts[each] for each, count in zip(parts, counts, strict=False) if count - unused > references[each]]
     return parts_of(held, opened)[0]
+
+
+def is_held_elsewhere(row: Kept[Any]) -> bool:
+    """Returns whether anything but a row may refer to its value, or to the `__dict__` of that value."""
+    parts: list[object] = [[], row.value]  # the first shows how many references the counting itself adds
+    if hasattr(row.value, "__dict__"):
+        parts.append(vars(row.value))
+    unused, *counts = map(sys.getrefcount, parts)
+    return max(counts) > unused + 1 or weakref.getweakrefcount(row.value) > 0
 
 
 def deep_copy[T](value: T, opened: tuple[type, ...]) -> T:

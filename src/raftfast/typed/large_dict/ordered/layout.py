@@ -6,11 +6,14 @@ of the type `str` or `UUID` needs no text, because its part *spells* it.
 
 import sys
 from collections.abc import Iterable
+from inspect import getattr_static, ismemberdescriptor
+from types import WrapperDescriptorType
 from typing import Any, NamedTuple
 from uuid import UUID
 
 from raftfast.errors import is_local
-from raftfast.typed.large_dict.row_types import RowFormat
+from raftfast.typed.large_dict.references import is_held_elsewhere
+from raftfast.typed.large_dict.row_types import Kept, RowFormat
 from raftfast.typed.values import codec
 from raftfast.typed.values.builtin_types import SHAPES
 from raftfast.typed.values.records import EXTRA, FIELDS_SET, RecordShape
@@ -61,6 +64,7 @@ class Layout:
             by: Order(number, [(columns[at], descends) for at, descends in plans[number]])
             for number, by in enumerate(indexes)
         }
+        self._plain_classes = {kind for kind, names in self._fields_by_class.items() if _stores_plainly(kind, names)}
         self._spelled = next((kind for kind in (str, UUID) if shape.key is SHAPES[kind]), None)
         self._decode_keys = codec.Codec(CollectionShape(list, shape.key)).decode
         self.reader = entries.Reader(key, value, plans, self._spelled is None)
@@ -102,6 +106,25 @@ class Layout:
         """Returns False if a value keeps its entries, whatever a command does with it."""
         return bool(self.names) and not isinstance(value, tuple) and parts.ordered_class(value) is None
 
+    def can_change_unseen(self, row: Kept[Any]) -> bool:
+        """Returns False if only code that takes the value from this row can change its entries.
+
+        The caller must not refer to the value. Members may differ in the result, so it may decide only about time.
+        """
+        kind = type(row.value)
+        if kind not in self._fields_by_class:  # a wrong class may compute a field in any way
+            return bool(self.names)
+        if not self.can_change(row.value):
+            return False
+        if kind not in self._plain_classes:
+            return True
+        try:
+            for name in () if kind is dict else self._fields_by_class[kind]:
+                object.__getattribute__(row.value, name)
+        except AttributeError:  # `__getattr__` may compute it
+            return True
+        return is_held_elsewhere(row)
+
     def cells_of(self, value: object) -> list[object]:
         """Returns what a value has under the indexed names. `entries.differing` compares these."""
         return [_cell_of(value, name) for name in self.names]
@@ -140,6 +163,16 @@ class Layout:
             text = '["' + '","'.join(entries.spelled_keys(piece)) + '"]'
             return self._decode_keys(text, 1)  # type: ignore[no-any-return]
         return self._decode_keys(entries.key_texts(piece), self.row_format.depth + 1)  # type: ignore[no-any-return]
+
+
+def _stores_plainly(kind: type, names: Iterable[str]) -> bool:
+    """Returns whether reading these fields of an instance runs no code of the class, such as a property."""
+    if kind is dict:
+        return True
+    attributes = (getattr_static(kind, name, None) for name in names)
+    return isinstance(kind.__getattribute__, WrapperDescriptorType) and all(
+        ismemberdescriptor(each) or not hasattr(type(each), "__get__") for each in attributes
+    )
 
 
 def _cell_of(value: object, name: str) -> object:
