@@ -74,6 +74,37 @@ class VisitedUser(User):
         self.visits = 0
 
 
+@dataclasses.dataclass(eq=False)
+class Folder:
+    name: str
+    parent: Folder | None
+    children: list[Folder]
+
+
+@dataclasses.dataclass
+class FolderWithKeys:
+    name: str
+    parent: int | None
+    children: list[int]
+
+
+def folders(record: Any, *, has_children: bool = True) -> Any:
+    """Returns a state with a tree in which each folder has ten children."""
+
+    class Drive(raftfast.State):
+        folders: dict[int, record]
+
+    state = Drive()
+    for n in range(RECORDS):
+        folder = state.folders[n] = record(f"folder {n}", None, [])
+        if n:
+            parent = state.folders[(n - 1) // 10]
+            folder.parent = parent if record is Folder else (n - 1) // 10
+            if has_children:
+                parent.children.append(folder if record is Folder else n)
+    return state
+
+
 def state_of(record: Any, container: Any = dict, plan: str = "free") -> Any:
     class Users(raftfast.State):
         users: container[int, record]
@@ -153,6 +184,9 @@ CASES: dict[str, Callable[[], Job]] = {
     "pause, one wrong item, ms": lambda: pause(with_wrong_item()),
     "pause, all records shared, ms": lambda: pause(shared(RECORDS)),
     "pause, an enum under `str` in each record, ms": lambda: pause(state_of(User, plan=Plan.FREE)),
+    "pause, folders with the keys of their parent and children, ms": lambda: pause(folders(FolderWithKeys)),
+    "pause, folders that hold their parent, ms": lambda: pause(folders(Folder, has_children=False)),
+    "pause, folders that hold their parent and children, ms": lambda: pause(folders(Folder)),
     "restore, ms": lambda: restore(state_of(User)),
     "restore, all records shared, ms": lambda: restore(shared(RECORDS)),
     "whole snapshot, an attribute from `__post_init__`, ms": lambda: state_of(VisitedUser).snapshot,
