@@ -171,6 +171,19 @@ def test_member_gets_the_older_state_if_the_compaction_fails() -> None:
     assert leader.member.counters["compactions_failed"]
 
 
+@pytest.mark.parametrize(
+    ("snapshot_seconds", "share", "is_kept"), [(0.0, 0.2, True), (0.0, 0.4, False), (0.06, 0.4, True)]
+)
+def test_long_log_stays_in_memory_only_if_a_member_would_get_it(
+    snapshot_seconds: float, share: float, *, is_kept: bool
+) -> None:
+    leader = leader_after(30, snapshot_seconds=snapshot_seconds)
+    leader.wiring.done(leader.propose(b"+" * int(share * len(STATE))))
+    leader.wiring.run(0.5)
+    assert (leader.member.raft.log.nbytes > 0.1 * len(STATE)) == is_kept
+    assert replayed_by(leader, "b") == (31 if snapshot_seconds else 0)
+
+
 def test_client_causes_no_compaction() -> None:
     leader = leader_after(30)
     leader.member.outgoing_snapshots.order(SnapshotOrder(0, is_for_member=False))

@@ -1,6 +1,7 @@
 """Estimates how large a member's state is, without writing it, and how much log is worth keeping beside it."""
 
 import sys
+from collections.abc import Callable
 
 from raftfast.core.member import FeedClient, Member
 from raftfast.errors import describe
@@ -98,8 +99,11 @@ class StateSize:
             self._next_search_bytes = log_bytes + log_bytes // 4 + _SEARCH_PAUSE_BYTES
         return is_found
 
-    def set_log_retention(self, next_index: int | None) -> None:
-        """Tells Raft up to which size the log is cheaper than a new snapshot. A compaction is storing `next_index`."""
+    def set_log_retention(self, next_index: int | None, is_replay_slower: Callable[[], bool]) -> None:
+        """Tells Raft up to which size the log is cheaper than a new snapshot. A compaction is storing `next_index`.
+
+        `is_replay_slower` tells whether a member would get a new snapshot even now, in place of the log.
+        """
         member = self._member
         leadership = member.raft.leadership
         if leadership is not None and member.state_machine is not None and not member.installing:
@@ -118,4 +122,6 @@ class StateSize:
             stored_bytes = self._storage.rewrite_bytes
         # The other half of `max_log_bytes` is for the entries that are added during the transfer.
         tail_bytes = min(stored_bytes, member.config.max_log_bytes) // 2 if stored_bytes >= _MIN_SENT_STATE else 0
+        if stored_bytes // 4 < min(tail_bytes, member.raft.log.nbytes) and is_replay_slower():
+            tail_bytes = stored_bytes // 4  # it serves only clients, and is the largest use of memory after the state
         member.raft.keep_log_above(index, tail_bytes)
