@@ -25,6 +25,29 @@ class Emptier:
     def __post_init__(self):
         self.items.clear()
 
+@dataclasses.dataclass
+class Checked:
+    size: int
+    def __post_init__(self):
+        if self.size < 0:
+            raise Negative()
+
+class Negative(Exception):
+    pass
+
+@dataclasses.dataclass
+class Group:
+    counts: dict[str, int]
+    @property
+    def ones(self):
+        return self.counts["one"]
+
+def doubled(size):
+    return 2 * size
+
+def called(function):
+    return function()
+
 def stored(method):
     @functools.wraps(method)
     def wrapper(self, key):
@@ -34,6 +57,36 @@ def stored(method):
 class Shop(raftfast.State):
     items: list[str]
     counts: dict[str, int]
+    nested: dict[str, dict[str, int]]
+    rows: raftfast.LargeDict[str, int]
+
+    @property
+    def size(self):
+        return len(self.items)
+
+    @property
+    def popper(self):
+        return self.items.pop
+
+    def total(self, least):
+        large = [each for each in self.counts.values() if each > least]
+        if not large:
+            return 0
+        return doubled(sum(self.counts.values()))
+
+    def grown(self):
+        items = self.items
+        items += ["more"]
+
+    def reset(self, key):
+        self.counts[key] = 0
+
+    def indirect(self):
+        return self.helper()
+
+    @staticmethod
+    def first_of(self):
+        return self.counts["one"]
 
     @property
     def last(self):
@@ -74,6 +127,10 @@ def edits(old: Any, new: Any) -> dict[str, bool]:
         ("return 'ok'", "return {'text': f'{key!r} is added', 'is_first': len(self.items) == 1}"),
         ("if key: return True", "if key: return"),
         ("for each in self.items: return each", "for each in self.items: return each or None"),
+        ("return self.counts[key]", "return Receipt(key=self.items[-1], size=self.counts[key])"),
+        ("return True", "return self.rows[key], self.items[-2:], self.counts.get(key, 0), key in self.counts"),
+        ("return True", "return sorted(self.items), dict(self.counts), {k: v for k, v in self.counts.items() if v}"),
+        ("return self.size", "return Checked(self.total(1))"),
     ],
 )
 def test_results_that_only_read_have_the_same_effect(code, old, new) -> None:
@@ -88,10 +145,19 @@ def test_results_that_only_read_have_the_same_effect(code, old, new) -> None:
         "self.helper()",
         "self.last",
         "Emptier(self.items)",
-        "self.counts[key]",
+        "self.nested[key][key]",
+        "Group(self.nested[key]).ones",
+        "self.first_of(Group(self.nested[key]))",
+        "self.popper()",
+        "called(self.items.pop)",
+        "self.grown()",
+        "self.reset(key)",
+        "self.indirect()",
+        "self.counts.setdefault(key, 0)",
+        "sorted(self.counts, key=self.counts.pop)",
+        "[0 for self.counts[key] in (1,)]",
         "(key := 1)",
         "[*self.items]",
-        "list(self.items)",
     ],
 )
 def test_result_that_may_write_is_an_effect(code, result) -> None:
@@ -110,6 +176,34 @@ def test_result_that_may_write_is_an_effect(code, result) -> None:
 )
 def test_result_that_decides_what_else_runs_is_an_effect(code, body) -> None:
     assert edits(code(body % 0), code(body % 1)) == {"add": False}
+
+
+@pytest.mark.parametrize(
+    "result", ["list(lazy)", "key in lazy", "[each for each in lazy]", "[a for a, b in [lazy]]", "dict([lazy])"]
+)
+def test_result_that_may_exhaust_an_iterator_is_an_effect(code, result) -> None:
+    body = "lazy = map(self.counts.pop, self.items); return %s"
+    assert edits(code(body % "key"), code(body % result)) == {"add": False}
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        "    def snapshot(self): return []\n    def restore(self, pieces): pass",
+        """
+    @raftfast.command
+    def renew(self) -> None:
+        self.counts = Filling()
+
+class Filling(dict):
+    def __missing__(self, key):
+        return self.setdefault(key, 0)
+""",
+    ],
+    ids=["own snapshot", "subclass"],
+)
+def test_subscript_is_an_effect_if_the_field_may_fill_itself(code, more) -> None:
+    assert edits(code("return 0", more=more), code("return self.counts[key]", more=more)) == {"add": False}
 
 
 def test_result_that_a_decorator_gets_is_an_effect(code) -> None:

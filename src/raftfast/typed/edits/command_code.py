@@ -5,14 +5,16 @@ import inspect
 import json
 import os
 import sys
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_origin
 
 from raftfast.runtime.divergence.digests import hash_of
 from raftfast.runtime.divergence.interfaces import Code, CodeChange
 from raftfast.statemachine import StateMachine
 from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.large_dict.mapping import LargeDict
 from raftfast.typed.machine.router import OWN, Router
 from raftfast.typed.state.enum_orders import enum_orders, reordered
 from raftfast.typed.state.lost_attributes import is_reset
@@ -109,12 +111,13 @@ def _read(state: State) -> _Commands:
     records = [each for form in plan.fields.values() for each in form.builder.records]
     search = Search(files, plan.hints, Command, partial(is_reset, records))
     found = _Commands({name: {} for name in commands}, {}, Parts(), Parts())
+    containers = _containers_of(state)
     for name, command in commands.items():
         for version, (function, _) in command.sources.items():
             digests, (local_use, constants) = reach.digests_of(function), search.findings_in(function)
             orders, effect = enum_orders(state, digests.source), digests.source
             with files.attempt("the results of a command"):
-                effect = reach.effect_of(function) or effect
+                effect = reach.effect_of(function, containers) or effect
             text = json.dumps([{part: sorted(each) for part, each in effect.items()}, orders], sort_keys=True)
             found.methods[name][version] = _Method(
                 found.parts.add(digests.source),
@@ -138,6 +141,14 @@ def _read(state: State) -> _Commands:
             plan.late_classes.modules.update(modules_of([node], scope))
     reach.close()
     return found
+
+
+def _containers_of(state: State) -> set[str]:
+    """Returns the fields with a plain container. An assignment checks their type, and replaces a `defaultdict`."""
+    if type(state).snapshot is not State.snapshot:
+        return set()
+    kinds = dict, list, tuple, set, frozenset, str, deque, Counter, LargeDict
+    return {name for name, hint in state._inner.plan.hints.items() if (get_origin(hint) or hint) in kinds}
 
 
 def _reached(state: State, commands: Mapping[str, Any]) -> tuple[Files, Reach]:

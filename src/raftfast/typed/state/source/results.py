@@ -1,28 +1,82 @@
-"""Finds the values of `return` statements whose syntax can't change a state, even if it raises."""
+"""Finds the values of `return` statements, and the functions, whose syntax can't change a state, even if it raises."""
 
 import ast
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
 
 from .syntax import Function, walk
 
-READING_BUILTINS = frozenset({"abs", "bool", "float", "int", "len", "repr", "round", "str"})
-"""Others may exhaust an iterator, and so run its code."""
+_READING_BUILTINS = frozenset({"abs", "bool", "float", "int", "len", "repr", "round", "str"})
+
+_ITERATING_BUILTINS = frozenset({"all", "any", "list", "max", "min", "set", "sorted", "sum", "tuple"})
+"""They would exhaust an iterator, and so run its code."""
+
+_VIEWS = frozenset({"items", "keys", "values"})
+
+_COMPREHENSIONS = ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp
 
 _READING = (
-    *(ast.Name, ast.Constant, ast.Attribute, ast.Tuple, ast.List, ast.Set, ast.Dict, ast.keyword),
-    *(ast.JoinedStr, ast.FormattedValue, ast.IfExp, ast.BoolOp, ast.BinOp, ast.UnaryOp, ast.Compare),
-    *(ast.boolop, ast.operator, ast.unaryop, ast.Eq, ast.NotEq, ast.Lt, ast.LtE, ast.Gt, ast.GtE, ast.Is, ast.IsNot),
+    *(ast.Name, ast.Constant, ast.Tuple, ast.List, ast.Set, ast.Dict, ast.keyword, ast.Slice, *_COMPREHENSIONS),
+    *(ast.JoinedStr, ast.FormattedValue, ast.IfExp, ast.BoolOp, ast.BinOp, ast.UnaryOp),
+    *(ast.boolop, ast.operator, ast.unaryop, ast.cmpop, ast.Return, ast.If, ast.Raise),
 )
-"""A subscript is missing because it adds a key to a `defaultdict`, and `in` because it exhausts an iterator."""
 
 
-def reading_results(function: Function, only_reads: Callable[[ast.Call], bool]) -> list[ast.expr]:
-    """Returns the values that are made of such syntax, and of the calls that `only_reads` accepts."""
-    return [
-        value
-        for value in _results_in(function.body)
-        if all(only_reads(each) if type(each) is ast.Call else isinstance(each, _READING) for each in walk([value]))
-    ]
+class Reader(NamedTuple):
+    """Judges the syntax in one function. The caller must judge the own code that it reaches by names."""
+
+    is_builtin: Callable[[str], bool]
+    is_own: Callable[[ast.expr], bool]
+    """Whether an expression names a class or a function of the program."""
+    is_container: Callable[[ast.expr], bool]
+    """Whether it is a whole field with a plain container. Any other value may be a `defaultdict` or an iterator."""
+
+    def results_in(self, function: Function) -> list[ast.expr]:
+        """Returns the values of `return` that only read."""
+        return [value for value in _results_in(function.body) if self.only_reads([value])]
+
+    def only_reads(self, roots: Iterable[ast.AST]) -> bool:
+        return all(map(self._is_reading, walk(roots)))
+
+    def _is_reading(self, node: ast.AST) -> bool:
+        match node:
+            case ast.Attribute(ctx=context):
+                return type(context) is ast.Load
+            case ast.Subscript(owner, ctx=context):
+                return type(context) is ast.Load and self.is_container(owner)
+            case ast.Assign(targets):
+                return all(type(each) is ast.Name for each in targets)
+            case ast.For(target, items) | ast.comprehension(target, items):
+                return self._is_iterable(items) and not _unpacks(target, items)
+            case ast.Compare(_, operators, operands):
+                pairs = zip(operators, operands, strict=True)
+                return all(self._is_iterable(each) for op, each in pairs if isinstance(op, ast.In | ast.NotIn))
+            case ast.Call(ast.Name(name), [items], []) if name in _ITERATING_BUILTINS and self.is_builtin(name):
+                return self._is_iterable(items)
+            case ast.Call(ast.Name("dict"), arguments) if self.is_builtin("dict"):
+                return all(map(self.is_container, arguments))
+            case ast.Call(ast.Name(name)) if name in _READING_BUILTINS and self.is_builtin(name):
+                return True
+            case ast.Call(ast.Attribute(owner, name)) if self.is_container(owner):
+                return name in _VIEWS or name == "get"
+            case ast.Call(function):
+                return self.is_own(function)
+        return isinstance(node, _READING)
+
+    def _is_iterable(self, node: ast.expr) -> bool:
+        """Returns whether iterating runs no other code than that of the expression."""
+        match node:
+            case ast.Call(ast.Attribute(owner, name)):
+                return name in _VIEWS and self.is_container(owner)
+        return isinstance(node, (ast.Tuple, ast.List, ast.Set, *_COMPREHENSIONS)) or self.is_container(node)
+
+
+def _unpacks(target: ast.expr, items: ast.expr) -> bool:
+    """Returns whether a loop iterates over each item, which may be an iterator unless it is a pair of a dict."""
+    match target, items:
+        case ast.Tuple([ast.Name(), ast.Name()]), ast.Call(ast.Attribute(_, "items")):
+            return False
+    return type(target) is not ast.Name
 
 
 def _results_in(block: list[ast.stmt]) -> Iterator[ast.expr]:
