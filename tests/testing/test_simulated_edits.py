@@ -50,6 +50,18 @@ def test_run_fails_if_equal_states_excuse_each_result(monkeypatch) -> None:
     assert_fails("change_is_erased", "erased effect")
 
 
+@pytest.mark.parametrize("episode", ["change_is_erased_at_the_switch", "change_is_erased_with_late_reports"])
+def test_run_fails_if_a_comparison_replaces_a_report(monkeypatch, episode: str) -> None:
+    monkeypatch.setattr(Unconfirmed, "has_history_at", lambda self, index: self.is_right_at(index))
+    assert_fails(episode, "erased effect")
+
+
+def test_run_fails_if_no_voter_reports_after_a_switch(monkeypatch) -> None:
+    monkeypatch.setattr(Unconfirmed, "on_chosen", lambda self, index: None)
+    with pytest.raises(SimulationFailure, match="has made calls fail"):
+        run("rewrite_is_busy_at_the_switch", 8)
+
+
 def test_run_fails_if_reads_do_not_wait(monkeypatch) -> None:
     monkeypatch.setattr(Holds, "_may_serve", lambda self, deadline: True)
     assert_fails("change")
@@ -236,6 +248,49 @@ class Steps(Edits):
         self._check_served([updated, returning])
         lost.start()
 
+    def answer_from_a_snapshot(self) -> None:
+        """Its sender has a confirmed state, but has given the call another meaning."""
+        updated, lagging, old = self.nodes
+        self._update_or_rest(updated, self._make_release(is_change=True))
+        self.run_for(2 * self._timeout)
+        if (leader := self.leader()) is not updated:
+            leader.now(leader.member.transfer, updated.node_id, leader.clock())
+            self.run_for(2 * self._timeout)
+        self.call(lagging)
+        log = updated.member.raft.log
+        last = log.last_index
+        call = self.propose(lagging, b"rtake 1")
+        assert self.run_until(lambda: log.last_index > last, self._timeout)
+        self.partition([lagging], [updated, old, *self.clients])
+        self.propose(old, b"rfree 1")
+        while log.boundary_index <= last + 1:
+            self.call(old)
+            self.read(updated)
+        self.run_for(self._timeout / 2)
+        assert not updated.member.sessions.unconfirmed[0]
+        self.heal()
+        assert self.run_until(lambda: call.state != "open", 3 * self._timeout)
+        assert "another answer" in str(call.error)
+
+    def get_a_periodic_verdict_of_another_form(self) -> None:
+        """The forms of a wished comparison may be equal all the same, as when a record becomes a `TypedDict`."""
+        client = self.clients[0]
+        client.release = self._make_release(is_change=False)
+        client.crash()
+        client.start()
+        assert self.run_until(lambda: is_ready(client.member), 5 * self._timeout)
+        self.run_for(3 * self._timeout)
+        logged: list[str] = []
+        client.log = lambda severity, text: logged.append(text)
+        assert self.run_until(lambda: client.comparison._round.verdict and not client.comparison._round.is_wished, 5)
+        client.comparison._last_verdict = (
+            client.comparison._round.index,
+            client.comparison._round.verdict._replace(form=client.comparison._round.own.form + "2"),
+        )
+        client.now(client.comparison._judge)
+        self.run_for(self._timeout)
+        assert not [text for text in logged if "can't be compared" in text]
+
     def answer_a_question_after_a_later_verdict(self) -> None:
         """A client that lags hears of two rounds at one index. It takes a digest only for the first."""
         client, leader = self.clients[0], self.leader()
@@ -272,6 +327,17 @@ def test_voter_counts_as_down_although_the_log_has_dropped_its_mark() -> None:
 
 def test_uncommitted_entries_do_not_displace_those_that_a_voter_needs() -> None:
     run_steps("pile_up_proposals_without_a_quorum")
+
+
+def test_answer_from_a_snapshot_needs_a_witness(monkeypatch) -> None:
+    run_steps("answer_from_a_snapshot")
+    monkeypatch.setattr(Doubt, "others_edited_until", lambda self: 0)
+    with pytest.raises(SimulationFailure, match="erased effect"):
+        run_steps("answer_from_a_snapshot")
+
+
+def test_only_a_wished_comparison_finds_that_an_edit_cannot_be_compared() -> None:
+    run_steps("get_a_periodic_verdict_of_another_form")
 
 
 def test_digest_is_not_compared_with_the_verdict_of_another_round() -> None:

@@ -44,7 +44,7 @@ BODIES = {
     "first": "self.notes[key] = text.strip()",
     "rewrite": "self.notes.update({key: text.strip()})",
     "fix": "self.notes[key] = (text or '').strip()",
-    "result": "self.notes[key] = text.strip(); return len(text)",
+    "result": "self.notes[key] = text.strip(); return len(self.notes[key])",
     "upper": "self.notes[key] = text.upper()",
 }
 
@@ -437,13 +437,16 @@ LOCK = """
 """
 
 
-async def test_other_result_raises_although_a_later_call_erases_its_effect(release, tmp_path) -> None:
+@pytest.mark.parametrize("result_bytes", [1000, 0])
+async def test_other_result_raises_although_a_later_call_erases_its_effect(release, tmp_path, result_bytes) -> None:
     first = release("first", LOCK % ("boss", ""))
-    async with site(tmp_path, each=lambda: {"state": first()}) as made:
+    async with site(tmp_path, each=lambda: {"state": first()}, settings={"session_result_bytes": result_bytes}) as made:
+        await until(lambda: all(node.status().level >= since.WITNESSED_ANSWERS for node in made.members))
         await begin(made)
         node = await update(made, 0, release("first", LOCK % ("nobody", "")))
         taken, _ = await asyncio.gather(node.state.take("boss"), node.state.free(), return_exceptions=True)
         assert isinstance(taken, UnknownOutcome)
+        assert await node.state.take("clerk") == "token"
         assert not repairs(made)
 
 

@@ -24,6 +24,7 @@ from raftfast.messages import Module
 from raftfast.runtime.divergence.changed_code import CodeRecord, CodeWatch
 from raftfast.runtime.divergence.comparison import Comparison, ComparisonTimes
 from raftfast.runtime.divergence.interfaces import Code, CodeChange, CodeInForce
+from raftfast.runtime.divergence.witnesses import OUTCOMES
 from raftfast.runtime.procedures import Procedure
 from raftfast.runtime.ready import is_ready
 from raftfast.testing.checks.workload import Barrier, Operation, default_command
@@ -64,7 +65,7 @@ class History(Registers):
 
     letters = ""
     taken = ""
-    """The meaning of the last `_TAKE`, unless a `_FREE` has followed."""
+    """The meaning of the last `_TAKE`, its argument and the `meanings` at that time, unless a `_FREE` has followed."""
     node: _Edited | None = None
 
     def apply(self, index: int, command: bytes) -> bytes | None:
@@ -76,7 +77,8 @@ class History(Registers):
             self.node.simulation.in_force[len(self.letters)] = self.meanings
             self.letters += self.node.running.meaning
         elif self.node is not None and command.startswith((_TAKE, _FREE)):
-            self.taken = self.node.running.meaning if command.startswith(_TAKE) else ""
+            is_taken = command.startswith(_TAKE)
+            self.taken = f"{self.node.running.meaning} {command.split()[1].decode()} {self.meanings}" * is_taken
         elif self.node is not None and self.values.get(b"code") != before:
             self.node.code.on_change(before is not None)
         elif self.node is not None and self.values.get(b"absent") != absent:
@@ -209,7 +211,8 @@ class _Edited(SimulatedNode):
             self.driver.links[link].send(message)
 
     def _on_module(self, link: int, node_id: str, message: Module) -> None:
-        if message.module_id in self.comparison.handlers:
+        is_lost = message.module_id == OUTCOMES and self.simulation.is_deaf
+        if message.module_id in self.comparison.handlers and not is_lost:
             self.comparison.handlers[message.module_id](link, node_id, message)
 
     def log(self, severity: int, text: str) -> None:
@@ -294,6 +297,12 @@ class Edits(ClientSimulation):
         """The longest history that an answer or an awaited read has shown."""
         self.answer_bytes: dict[int, int] = {}
         """By the number of the operation."""
+        self._taken: dict[str, str] = {}
+        """The meaning that answers have shown for each `_TAKE`, by its argument."""
+        self._is_switching = False
+        """Whether the former code may count too."""
+        self.is_deaf = False
+        """Whether all messages about outcomes are lost."""
         self.repair_count = 0
         self.losses: list[str] = []
         """The excused ones."""
@@ -312,8 +321,6 @@ class Edits(ClientSimulation):
         config = (
             Config(node_timeout=1.0) if {"rewrite_on_slow_links", "rewrite_catches_up"} & {*self._episodes} else None
         )
-        if "change_is_erased" in self._episodes:  # a witness must have kept the results
-            config = Config(node_timeout=1.0)
         if "change_with_learners" in self._episodes:
             config = Config(node_timeout=1.0, max_voters=max(2, nodes - 2))
         machine = {"state_machine": History, "command": default_command, "digest": _registers_of}
@@ -370,10 +377,17 @@ class Edits(ClientSimulation):
         if result is not None:
             result, _, added = result.rpartition(b"|")
             checksum, _, taken = added.partition(b" ")
-            if taken and not operation.node.history.meanings.endswith(taken.decode()):
-                self.fail(f"the answer to operation {operation.number} shows an erased effect that was not in force")
+            if taken:
+                self._check_taken(operation, *taken.decode().split())
             self._check(self.histories[int(checksum.rstrip(b"!"))], f"the answer to operation {operation.number}")
         self._acknowledged(operation, result)
+
+    def _check_taken(self, operation: Operation, meaning: str, number: str, meanings: str) -> None:
+        """All answers must show the same meaning of a `_TAKE`. `meanings` were in force at that call."""
+        if meaning not in meanings[-2:] or (meaning != meanings[-1] and not self._is_switching):
+            self.fail(f"the answer to operation {operation.number} shows an erased effect that was not in force")
+        if self._taken.setdefault(number, meaning) != meaning:
+            self.fail(f"the answer to operation {operation.number} shows another erased effect than an earlier one")
 
     def _on_read(self, barrier: Barrier, node: _Edited) -> None:
         if node.member is not None:
@@ -755,11 +769,58 @@ class Edits(ClientSimulation):
         release = self._make_release(is_change=True)
         self._update_or_rest(voters[0], release)
         for _ in range(12):
-            for command in _TAKE, _FREE:
-                self.propose(self.rng.choice(voters[:2]), command + b"1")
-                self.run_for(self._timeout * self.rng.choice((0, 0.001, 0.02)))
+            self._take_and_free(voters[:2])
             self.run_until(lambda: not self.workload.open, 5 * self._timeout)
         self.run_until(lambda: not self.workload.open, 20 * self._timeout)
+
+    def _take_and_free(self, nodes: Sequence[_Edited]) -> None:
+        for command in _TAKE, _FREE:
+            if ready := [it for it in nodes if it.is_up and not it.stopping and is_ready(it.member)]:
+                self.propose(self.rng.choice(ready), command + b"%d" % self.rng.getrandbits(48))
+            self.run_for(self._timeout * self.rng.choice((0, 0.001, 0.02)))
+
+    def change_is_erased_at_the_switch(self) -> None:
+        """The same while the new code gets its majority, so that no voter is confirmed."""
+        if len(voters := self._voters()) < 3:
+            return
+        self._begin_switch(voters, self._make_release(is_change=True))
+        self._is_switching = True
+        for _ in range(12):
+            self._take_and_free([*voters, *self.clients])
+        self.run_until(lambda: not self.workload.open, 20 * self._timeout)
+        self._is_switching = False
+
+    def rewrite_is_busy_at_the_switch(self) -> None:
+        """No call fails meanwhile, although a voter with the old code stops as soon as the rollout may go on."""
+        if len(voters := self._voters()) < 3:
+            return
+        count, release = self.repair_count, self._make_release(is_change=False)
+        self._begin_switch(voters, release)
+        last, old = voters[len(voters) // 2 : len(voters) // 2 + 2]
+        calls: list[Any] = []
+        for node in [*voters, *self.clients] * 2:
+            if is_ready(node.member):
+                calls.append((node, node.life, self.propose(node, default_command(self.rng))))
+        self.run_until(lambda: is_ready(last.member), 10 * self._timeout)
+        self._restart_with(old, release, calls)
+        self._check_harmless(calls, count)
+
+    def _begin_switch(self, voters: Sequence[_Node], release: Release) -> None:
+        """Updates a majority, and returns as soon as a voter has applied the switch."""
+        *updated, last = voters[: len(voters) // 2 + 1]
+        for node in updated:
+            self._update_or_rest(node, release)
+        last.release = release
+        last.stop_gracefully(self._timeout / 10)
+        self.run_until(lambda: last.running is release, 5 * self._timeout)
+        meanings = max((it.history.meanings for it in voters), key=len)
+        self.run_until(lambda: any(len(it.history.meanings) > len(meanings) for it in voters), 10 * self._timeout)
+
+    def change_is_erased_with_late_reports(self) -> None:
+        """The same while no witness hears the questions."""
+        self.is_deaf = True
+        self.change_is_erased()
+        self.is_deaf = False
 
     def change_and_restart(self) -> None:
         """Members that have applied calls with the wrong code restart, and then outnumber the right one."""
@@ -858,10 +919,13 @@ EPISODES = (
     "rewrite",
     "rewrite_on_slow_links",
     "rewrite_catches_up",
+    "rewrite_is_busy_at_the_switch",
     "rewrite_with_a_dead_voter",
     "rewrite_loses_a_voter",
     "change",
     "change_is_erased",
+    "change_is_erased_at_the_switch",
+    "change_is_erased_with_late_reports",
     "change_and_restart",
     "change_and_power_cut",
     "change_loses_the_last_old_voter",

@@ -137,10 +137,10 @@ class HeldAnswer:
     sessions: SessionTable
     """Stands for the state that has given the answers. An install replaces both."""
     since: float
-    may_differ: bool
-    """Whether that state is known to have had only the right effects, so that another result may count."""
+    lacks_only_state: bool
+    """Whether a comparison of states is enough to confirm it, because of the source or of a report."""
     needs_state: bool = False
-    """Whether no other member can tell its outcome, so that only a comparison of states can confirm it."""
+    """Whether it waits for such a comparison, because no report alone has confirmed it."""
 
 
 class PendingProposals:

@@ -240,6 +240,10 @@ class Doubt:
             return 0
         return max([self._ended_notice, *(until for info, until in self._notices.items() if info.node_id in voters)])
 
+    def others_edited_until(self) -> int:
+        """Returns the highest `edited_until` of the members that may have sent this process a snapshot."""
+        return max([self._ended_notice, *self._notices.values()])
+
     def on_edited_until(self, index: int) -> None:
         """Takes the `edited_until` of a client's member."""
         if index != self._ended_notice:

@@ -64,7 +64,7 @@ class Digest(NamedTuple):
     program: str
     """`AGREED`, or `other` if the process does not run the agreed program."""
     code: str
-    """A digest of the source of its commands."""
+    """A digest of the source of its commands. A verdict has the id of the voter whose unconfirmed state it is."""
     basis: Basis = Basis()
     is_tentative: bool = False
     """Whether another digest may differ from this one only because of the order of keys."""

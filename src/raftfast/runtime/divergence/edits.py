@@ -62,6 +62,7 @@ class Edits:
         if watch is not None:
             self.witnesses.is_kept = watch.is_kept
         self._is_polling = False
+        self._is_announcing = False
         self._wished_at = -math.inf
         self._has_reads = False
         """Whether a read has had to wait since the last verdict."""
@@ -103,6 +104,16 @@ class Edits:
             self._set_hooks(is_on=True)  # after a restore, the session table is still the old one
             self._update_start()
             self._later(0.0, self._poll)
+            if not self._is_announcing:
+                self._is_announcing = True
+                self._later(0.0, self._announce)
+
+    def _announce(self) -> None:
+        """Repeats itself while this process may have to ask for an outcome."""
+        self._is_announcing = not (self._member.closed or self._own.will_vouch)
+        if self._is_announcing:
+            self.witnesses.announce()
+            self._later(self._config.node_timeout, self._announce)
 
     def _set_hooks(self, *, is_on: bool) -> None:
         member = self._member
@@ -117,6 +128,7 @@ class Edits:
         member = self._member
         if self._code.source and leads(member) and self._own.is_in_force:
             self._code.complete()
+        self.witnesses.recent.tick(self._clock())
         self._update_start()
         if member.applier.on_commands is None and not self._own.will_vouch:  # it has become a learner
             self._on_change(False)
@@ -143,9 +155,10 @@ class Edits:
             return
         if own.is_recording and (self._watch is None or self._watch.record_confirmation()):
             own.is_recording = False
-            self.witnesses.on_confirmed(has_witness=False)
+            self.witnesses.on_confirmed()
             self._go_on()
         if self._is_only_voter and not member.raft.doubt:
+            own.on_chosen(member.raft.last_applied)
             own.confirm(member.raft.last_applied)
             self._put_in_force(now)
             if self._code.absent():
@@ -277,6 +290,7 @@ class Edits:
     def on_digest_begun(self) -> None:
         """Applies nothing until the verdict if reads wait, or they would see later calls."""
         member = self._member
+        self.witnesses.expect_questions()
         if member.barriers.confirmed_reads and not self._own.is_right_at(member.raft.last_applied):
             self._stopped_until = self._clock() + self._config.node_timeout / 2 + 3 * self._digests.seconds
             self._update_stop()
@@ -296,6 +310,10 @@ class Edits:
             return
         is_voter = member.node_id in member.raft.voters
         has_witness = not verdict.basis.first
+        if verdict.code == member.node_id:
+            own.on_chosen(index)
+        if not has_witness and is_voter and self._watch is not None:
+            self._watch.needed_until = now + self._config.node_timeout / 2
         if verdict.form != digest.form or digest.form == NO_FORM:
             is_own_state = is_voter and not has_witness and verdict.basis[:2] == digest.basis[:2]
             if self._code.other_commands() or (digest.basis.first and not is_own_state):
@@ -322,7 +340,7 @@ class Edits:
         if not has_witness:
             self.witnesses.on_no_witness(index)
         if not own.is_recording:
-            self.witnesses.on_confirmed(has_witness=has_witness)
+            self.witnesses.on_confirmed()
             self._go_on()
         self._needs_witness = not has_witness
         self._update_start()

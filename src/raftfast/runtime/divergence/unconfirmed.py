@@ -3,11 +3,14 @@
 Their range is a note in the session table. So a snapshot has it, and it outlasts a restart and reaches an installer.
 """
 
+from collections import deque
 from collections.abc import Sequence
 
 from raftfast.core.member import FeedClient, Member
 
 from .interfaces import CodeInForce
+
+_KEPT_RANGES = 64
 
 
 class Unconfirmed:
@@ -28,6 +31,10 @@ class Unconfirmed:
         """At the last call of `on_change`."""
         self._unproven: tuple[object, int] = None, 0
         """A session table, and the result of `_last_unproven` for it."""
+        self._loaded: tuple[object, int] = member.sessions, max(member.raft.last_applied, member.ahead.index)
+        """The session table with which this process has started, and its index."""
+        self._history: deque[range] = deque(maxlen=_KEPT_RANGES)
+        """The last entries for which `has_history_at` is true."""
 
     @property
     def first(self) -> int:
@@ -65,6 +72,30 @@ class Unconfirmed:
     def is_right_at(self, index: int) -> bool:
         """Returns whether the state after this entry is that of the cluster."""
         return not (self.is_recording or 0 < self.first <= index)
+
+    @property
+    def copied_until(self) -> int:
+        """Up to this index, the results are from a snapshot, which does not tell whether they were right."""
+        if self._loaded[0] is not self._member.sessions:
+            self._loaded = None, 0
+        return max(self._loaded[1], self._member.installed_app[0])
+
+    def has_right_results_at(self, index: int) -> bool:
+        """Returns whether this process has applied an entry itself, to a confirmed state and with the code in force."""
+        return index > max(self.checked_until, self.copied_until) and self.is_right_at(index)
+
+    def has_history_at(self, index: int) -> bool:
+        """Returns whether an entry's results here are those that count, if a comparison confirms the asker's state."""
+        return any(index in each and each.stop > self.copied_until for each in self._history)
+
+    def on_chosen(self, index: int) -> None:
+        """Notes that this unconfirmed state counts after an entry. Others may have come to it in another way."""
+        if 0 < self.first <= index:
+            self._note_history(index + 1)
+
+    def _note_history(self, stop: int) -> None:
+        if entries := range(min(max(self.checked_until, self.copied_until) + 1, self.first), stop):
+            self._history.append(entries)
 
     @property
     def is_proven(self) -> bool:
@@ -115,8 +146,10 @@ class Unconfirmed:
         """Notes that the state was right after this entry."""
         first, last = self._member.sessions.unconfirmed
         self._wrong = None
+        if 0 < first <= index:
+            self._note_history(first)
+            self.checked_until = max(self.checked_until, min(last, index))
         if first:
-            self.checked_until = max(self.checked_until, min(last, index)) if first <= index else self.checked_until
             first = max(first, index + 1)
             has_ended = last <= index or first == last > self._member.raft.last_applied
             self._member.sessions.unconfirmed = (0, 0) if has_ended else (first, max(first, last))

@@ -1,6 +1,7 @@
 """Holds the answers of an unconfirmed process until a confirmed member reports the same outcome (PROTOCOL 14.4).
 
-That member is the *witness*. It finds the outcome in its session table, so it reads no state.
+That member is the *witness*. It finds the outcome among its stored results, so it reads no state. If no voter is
+confirmed, the one whose state a verdict has chosen reports, and the answer also needs a comparison.
 """
 
 import math
@@ -15,9 +16,11 @@ from raftfast.hot import batch
 from raftfast.messages import Module
 from raftfast.runtime.driver import Driver
 from raftfast.statemachine import LeveledMachine
+from raftfast.version import since
 
 from .digests import hash_of
 from .interfaces import Code
+from .recent_results import RecentResults, Results
 from .unconfirmed import Unconfirmed
 
 OUTCOMES = int.from_bytes(b"raftsame")
@@ -27,9 +30,13 @@ _QUESTION = 16  # a client takes the lower types for those of its feed
 _REPORT = 17
 
 _UNKNOWN = b"?"
+"""Stands for an outcome that is not kept, or that counts only with a comparison."""
 
 _AGREED = b"agreed"
 """Ends a report if no result has a field that the agreed program lacks."""
+
+_OF_0_19 = b"other"
+"""What that release may send in its place."""
 
 _OTHER_CODE = "this process runs other code for a command than most voters"
 _OTHER_STATE = "has got another state"
@@ -54,6 +61,7 @@ class Witnesses:
         self._code = code
         self._own = own
         self._held = driver.member.proposals.pending.held_answers
+        self.recent = RecentResults(driver.member)
         self.on_held: Callable[[], None] = lambda: None
         self.is_kept: Callable[[int], bool] = lambda index: True
         """`CodeWatch.is_kept`."""
@@ -69,7 +77,7 @@ class Witnesses:
     @property
     def needs_comparison(self) -> bool:
         """Whether an answer waits that no witness will confirm."""
-        return any(held.needs_state for held in self._held)
+        return any(held.needs_state and not self._is_still_right(held) for held in self._held)
 
     # ------------------------------------------------------------------ the asker
 
@@ -78,10 +86,13 @@ class Witnesses:
         member = self._member
         index = max(member.applier.entry_index, member.raft.last_applied)
         is_own = type(proposal.token) is batch.Batch and proposal.sequence > 0
-        if not is_own or self._own.is_right_at(index) or not self._code.in_force.may_have_calls(proposal.entry):
+        # The sender of a snapshot may have a confirmed state, and yet wrong results.
+        is_hearsay = index <= self._own.copied_until and member.doubt.others_edited_until() > member.applier.entry_index
+        is_right = self._own.is_right_at(index) and not is_hearsay
+        if not is_own or is_right or not self._code.in_force.may_have_calls(proposal.entry):
             return False
-        now, may_differ = self._clock(), self._own.is_proven
-        self._held.append(HeldAnswer(proposal.key, proposal.token, results, index, member.sessions, now, may_differ))
+        now, is_proven = self._clock(), self._own.is_proven and not is_hearsay
+        self._held.append(HeldAnswer(proposal.key, proposal.token, results, index, member.sessions, now, is_proven))
         self._ask_soon(_Question(proposal.key, index, proposal.count))
         if member.raft.is_leader and isinstance(member.state_machine, LeveledMachine):
             member.state_machine.announce()  # the witness must learn of the commit
@@ -94,14 +105,22 @@ class Witnesses:
             self._driver.world.soon(self._ask)
 
     def _ask(self) -> None:
-        member = self._member
         questions, self._unasked = self._unasked, []
-        message = Module(OUTCOMES, _QUESTION, b"\n".join(b"%b %d %d" % each for each in questions))
+        self._send_question(b"\n".join(b"%b %d %d" % each for each in questions), self._witness)
+
+    def announce(self) -> None:
+        """Tells the witnesses that questions may come, so that they keep their results."""
+        self.expect_questions()
+        self._send_question(b"", "")
+
+    def _send_question(self, data: bytes, witness: str) -> None:
+        member = self._member
+        message = Module(OUTCOMES, _QUESTION, data)
         if isinstance(member, FeedClient):
             links = [] if member.upstreams.current is None else [member.upstreams.current.info.link]
         else:
             linked = member.links.outbound
-            asked = [self._witness] if self._witness in linked else sorted(member.raft.voters & linked.keys())
+            asked = [witness] if witness in linked else sorted(member.raft.voters & linked.keys())
             links = [linked[each].link for each in asked]
         for link in links:
             self._send(link, message)
@@ -109,7 +128,7 @@ class Witnesses:
     def poll(self, now: float) -> None:
         """Asks again, and gives up. Call it often while answers are held."""
         config = self._member.config
-        self._end(lambda held: held.index > self._own.checked_until and self._is_still_right(held), None)
+        self.on_confirmed()
         self._end(lambda held: now > held.since + config.proposal_timeout, "no voter has confirmed its answer in time")
         if self._own.has_differed:  # a repair has replaced the state that a comparison could have confirmed
             self._end(lambda held: held.needs_state and held.sessions is not self._member.sessions, _OTHER_STATE)
@@ -124,14 +143,31 @@ class Witnesses:
     def _is_still_right(self, held: HeldAnswer) -> bool:
         return held.sessions is self._member.sessions and self._own.is_right_at(held.index)
 
-    def on_confirmed(self, *, has_witness: bool) -> None:
-        """Lets the answers go that a comparison has confirmed, unless a witness will report their outcome."""
-        self._end(lambda held: (held.needs_state or not has_witness) and self._is_still_right(held), None)
+    def on_confirmed(self) -> None:
+        """Lets the answers go that have lacked only a confirmed state.
+
+        Equal states alone are no proof, because a later call may have erased a difference.
+        """
+        own = self._own
+        may_lack_witness = self._member.state.level < since.WITNESSED_ANSWERS
+
+        def is_confirmed(held: HeldAnswer) -> bool:
+            return self._is_still_right(held) and (
+                held.lacks_only_state
+                or (held.needs_state and may_lack_witness)
+                or own.has_right_results_at(held.index)
+                or own.has_history_at(held.index)
+            )
+
+        self._end(is_confirmed, None)
 
     def on_no_witness(self, index: int) -> None:
         """Takes note that no voter has applied the entries up to `index` to a confirmed state."""
+        self._witness = ""
         for held in self._held:
-            held.needs_state |= held.index <= index
+            if held.index <= index:
+                held.needs_state = True
+                self._ask_soon(_Question(held.key, held.index, held.token.count))
 
     def on_overruled(self) -> None:
         self._end(lambda held: held.needs_state, _OTHER_STATE)
@@ -163,16 +199,16 @@ class Witnesses:
                 own = self._outcome(results)
                 if _UNKNOWN != own == outcome:
                     same.add(held)
-                elif (
-                    held.may_differ
-                    or _UNKNOWN in (own, outcome)
-                    or self._outcome(results, as_agreed=True) in (outcome, as_agreed)
-                ):
+                elif own == _UNKNOWN or (outcome == _UNKNOWN and as_agreed in (_AGREED, _OF_0_19)):
                     held.needs_state = True
+                elif held.lacks_only_state or self._outcome(results, as_agreed=True) in (outcome, as_agreed):
+                    held.needs_state = held.lacks_only_state = True
                 else:
                     other.add(held)
         self._end(same.__contains__, None)
         self._end(other.__contains__, "has got another answer")
+        if any(held.needs_state for held in self._held):
+            self.on_confirmed()
 
     def _outcome(self, results: Sequence[Any], *, as_agreed: bool = False) -> bytes:
         """The session table keeps no text of an error, so all failures are equal."""
@@ -184,8 +220,16 @@ class Witnesses:
 
     # ------------------------------------------------------------------ the witness
 
+    def expect_questions(self) -> None:
+        if not isinstance(self._member, FeedClient):
+            self.recent.keep(self._clock())
+
     def receive(self, link: int, node_id: str, message: Module) -> None:
         """Takes a message of a member, or of a client, whose `node_id` is empty. Ignores a malformed one."""
+        if message.type == _QUESTION and not isinstance(self._member, FeedClient):
+            self.expect_questions()
+            if not (message.data or node_id):  # a client's announcement; its member may have to pass questions on
+                self.announce()
         lines = [line.split(b" ") for line in message.data.split(b"\n")]
         if any(len(fields) != 3 for fields in lines):
             return
@@ -200,7 +244,7 @@ class Witnesses:
     def _on_question(self, link: int, question: _Question, *, is_of_client: bool) -> None:
         now = self._clock()
         self._waiting.setdefault((link, question), now)
-        if is_of_client and not self._own.will_vouch:
+        if is_of_client and not (self._own.will_vouch and self._own.has_right_results_at(self._index_of(question))):
             long_ago = now - self._member.config.proposal_timeout
             while self._relayed and next(iter(self._relayed.values()))[1] < long_ago:
                 del self._relayed[next(iter(self._relayed))]
@@ -210,32 +254,46 @@ class Witnesses:
             self._ask_soon(question)
 
     def report(self) -> None:
-        """Answers the questions whose entries this member has applied to a confirmed state, with the code in force."""
+        """Answers the questions for which this member has the results that count."""
         member = self._member
         own = self._own
         long_ago = self._clock() - member.config.node_timeout
         lines: dict[int, list[bytes]] = {}
-        for (link, question), since in list(self._waiting.items()):
+        for (link, question), asked_at in list(self._waiting.items()):
             is_applied = question.at <= member.raft.last_applied and not member.installing
-            is_right = question.at > own.checked_until and own.is_right_at(question.at)
-            if is_applied and is_right and self.is_kept(question.at):
-                lines.setdefault(link, []).append(b" ".join((question.key, *self._stored_outcomes(question))))
-            elif since > long_ago and not is_applied:
+            index = self._index_of(question)
+            is_right = is_applied and own.has_right_results_at(index)
+            if is_applied and (is_right or own.has_history_at(index)) and self.is_kept(index):
+                outcomes = self._stored_outcomes(question, needs_state=not is_right)
+                lines.setdefault(link, []).append(b" ".join((question.key, *outcomes)))
+            elif asked_at > long_ago and not is_applied:
                 continue
             del self._waiting[link, question]  # without a report, the asker repeats it
         member.applier.on_step = self.report if self._waiting else None
         for link, reports in lines.items():
             self._send(link, Module(OUTCOMES, _REPORT, b"\n".join(reports)))
 
-    def _stored_outcomes(self, question: _Question) -> tuple[bytes, bytes]:
+    def _recent(self, question: _Question) -> Results | None:
+        found = self.recent.get(question.key)
+        return found if found is not None and found.at > self._own.copied_until else None
+
+    def _index_of(self, question: _Question) -> int:
+        """An asker that has its results from a snapshot knows only the index of that."""
+        return question.at if (found := self._recent(question)) is None else found.at
+
+    def _stored_outcomes(self, question: _Question, *, needs_state: bool) -> tuple[bytes, bytes]:
         if (results := self._stored_results(question)) is None:
             return _UNKNOWN, _AGREED
         outcome = self._outcome(results)
         as_agreed = outcome if self._code.is_agreed() else self._outcome(results, as_agreed=True)
+        if needs_state:
+            return _UNKNOWN, _AGREED if as_agreed == _UNKNOWN else as_agreed
         return outcome, _AGREED if as_agreed == outcome else as_agreed
 
     def _stored_results(self, question: _Question) -> Sequence[Any] | None:
         known = self._member.sessions.status_of(question.key[:40].decode(), int(question.key[41:]))
+        if (found := self._recent(question)) is not None:
+            known = Duplicate(found.packed, kept=True)
         if not (isinstance(known, Duplicate) and known.kept) or question.size > batch.MAX_ENTRY_COMMANDS:
             return None
         if known.result is None:
