@@ -62,6 +62,10 @@ def test_run_fails_if_no_voter_reports_after_a_switch(monkeypatch) -> None:
         run("rewrite_is_busy_at_the_switch", 8)
 
 
+def test_results_of_the_code_in_force_need_a_witness_while_the_state_is_unconfirmed() -> None:
+    Edits(30, 5, episodes=["change_is_erased_at_the_switch"]).run()
+
+
 def test_run_fails_if_reads_do_not_wait(monkeypatch) -> None:
     monkeypatch.setattr(Holds, "_may_serve", lambda self, deadline: True)
     assert_fails("change")

@@ -783,10 +783,8 @@ class Edits(ClientSimulation):
         """The same while the new code gets its majority, so that no voter is confirmed."""
         if len(voters := self._voters()) < 3:
             return
-        self._begin_switch(voters, self._make_release(is_change=True))
         self._is_switching = True
-        for _ in range(12):
-            self._take_and_free([*voters, *self.clients])
+        self._switch(voters, self._make_release(is_change=True), lambda: self._take_and_free([*voters, *self.clients]))
         self.run_until(lambda: not self.workload.open, 20 * self._timeout)
         self._is_switching = False
 
@@ -794,27 +792,34 @@ class Edits(ClientSimulation):
         """No call fails meanwhile, although a voter with the old code stops as soon as the rollout may go on."""
         if len(voters := self._voters()) < 3:
             return
-        count, release = self.repair_count, self._make_release(is_change=False)
-        self._begin_switch(voters, release)
-        last, old = voters[len(voters) // 2 : len(voters) // 2 + 2]
+        count, result = self.repair_count, self.release.result
+        # A changed result would need no witness.
+        release = self.release = self.releases[-1] = self._make_release(is_change=False)._replace(result=result)
         calls: list[Any] = []
-        for node in [*voters, *self.clients] * 2:
-            if is_ready(node.member):
+
+        def call() -> None:
+            if ready := [it for it in [*voters, *self.clients] if it.is_up and is_ready(it.member)]:
+                node = self.rng.choice(ready)
                 calls.append((node, node.life, self.propose(node, default_command(self.rng))))
-        self.run_until(lambda: is_ready(last.member), 10 * self._timeout)
-        self._restart_with(old, release, calls)
+            self.run_for(self._timeout * self.rng.choice((0.001, 0.02)))
+
+        self._switch(voters, release, call)
+        self._restart_with(voters[len(voters) // 2 + 1], release, calls)
         self._check_harmless(calls, count)
 
-    def _begin_switch(self, voters: Sequence[_Node], release: Release) -> None:
-        """Updates a majority, and returns as soon as a voter has applied the switch."""
+    def _switch(self, voters: Sequence[_Node], release: Release, call: Callable[[], None]) -> None:
+        """Updates a majority, and makes calls from the start of its last member until that is ready."""
         *updated, last = voters[: len(voters) // 2 + 1]
         for node in updated:
             self._update_or_rest(node, release)
         last.release = release
         last.stop_gracefully(self._timeout / 10)
-        self.run_until(lambda: last.running is release, 5 * self._timeout)
-        meanings = max((it.history.meanings for it in voters), key=len)
-        self.run_until(lambda: any(len(it.history.meanings) > len(meanings) for it in voters), 10 * self._timeout)
+        self.run_until(lambda: last.running is release and last.member.raft.leader_id, 5 * self._timeout)
+        for _ in range(100):
+            if is_ready(last.member):
+                return
+            call()
+        self.run_until(lambda: is_ready(last.member), 20 * self._timeout)
 
     def change_is_erased_with_late_reports(self) -> None:
         """The same while no witness hears the questions."""

@@ -148,7 +148,7 @@ class Unconfirmed:
         self._wrong = None
         if 0 < first <= index:
             self._note_history(first)
-            self.checked_until = max(self.checked_until, min(last, index))
+            self.checked_until = max(self.checked_until, index)  # entries after `last` have met that state too
         if first:
             first = max(first, index + 1)
             has_ended = last <= index or first == last > self._member.raft.last_applied

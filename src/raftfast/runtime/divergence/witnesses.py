@@ -152,7 +152,10 @@ class Witnesses:
         may_lack_witness = self._member.state.level < since.WITNESSED_ANSWERS
 
         def is_confirmed(held: HeldAnswer) -> bool:
-            return self._is_still_right(held) and (
+            if held.sessions is not self._member.sessions:  # a process that lags has installed a snapshot meanwhile
+                is_right = held.index <= self._member.raft.last_applied and own.is_right_at(held.index)
+                return is_right and held.lacks_only_state and not own.has_differed
+            return own.is_right_at(held.index) and (
                 held.lacks_only_state
                 or (held.needs_state and may_lack_witness)
                 or own.has_right_results_at(held.index)
