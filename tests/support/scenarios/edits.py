@@ -55,6 +55,8 @@ class Release(NamedTuple):
     form: str = "1"
     """That of its digests. Another one stands for fields that can't be compared, such as a new `LargeDict`."""
     is_vouched_for: bool = False
+    effect: int = 0
+    """Stands for the digest of its effect. Only an edit of the result leaves that as it was."""
 
 
 class History(Registers):
@@ -133,7 +135,8 @@ class _Code(Code, CodeInForce):
         return ["write"] if self.exists() and int(self._values()[b"code"].split()[0]) != self._release.number else []
 
     def has_same_effects(self) -> bool:
-        return not self.exists() or self._node.history.meanings.endswith(self._release.meaning)
+        in_force = int(self._values()[b"code"].split()[0]) if self.exists() else self._release.number
+        return self._node.simulation.releases[in_force].effect == self._release.effect
 
     def has_other_calls(self, commands: Sequence[bytes]) -> bool:
         return bool(self.other_commands()) and any(each.partition(b" ")[2].startswith(b"r") for each in commands)
@@ -480,10 +483,13 @@ class Edits(ClientSimulation):
 
     # ------------------------------------------------------------------ deploys
 
-    def _make_release(self, *, is_change: bool, form: str = "1") -> Release:
+    def _make_release(self, *, is_change: bool, form: str = "1", may_edit_result: bool = True) -> Release:
         number = len(self.releases)
         meaning = _LETTERS[number] if is_change else self.release.meaning
-        self.release = Release(number, meaning, b"!" * number if self.rng.random() < 0.3 else self.release.result, form)
+        has_other_result = self.rng.random() < 0.3 and may_edit_result
+        result = b"!" * number if has_other_result else self.release.result
+        effect = self.release.effect if has_other_result and not is_change else number
+        self.release = Release(number, meaning, result, form, effect=effect)
         self.releases.append(self.release)
         return self.release
 
@@ -792,9 +798,7 @@ class Edits(ClientSimulation):
         """No call fails meanwhile, although a voter with the old code stops as soon as the rollout may go on."""
         if len(voters := self._voters()) < 3:
             return
-        count, result = self.repair_count, self.release.result
-        # A changed result would need no witness.
-        release = self.release = self.releases[-1] = self._make_release(is_change=False)._replace(result=result)
+        count, release = self.repair_count, self._make_release(is_change=False, may_edit_result=False)
         calls: list[Any] = []
 
         def call() -> None:
