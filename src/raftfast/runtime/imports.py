@@ -23,7 +23,7 @@ _OF_EACH_NODE = (
     "encodings.utf_8_sig",
     # `Path.glob` finds what killed backups have left
     "glob",
-    # `Disk.birth_time` runs when a client becomes the member, and `return_freed_memory` at any time
+    # `Disk.birth_time` runs when a client becomes the member
     "ctypes",
     "ctypes._layout",
     # `int` converts or divides a number of several thousand digits
