@@ -57,6 +57,9 @@ SECTIONS = {
     "latency-and-cpu-usage-at-moderate-load": Section(GUIDE, [f"{FIXED_RATE} ordinary"]),
     "cpu-time-by-type": Section("docs/reference/sizes.md", ["python benchmarks/record_costs.py"]),
     "cpu-time-of-a-largedict": Section("docs/reference/sizes.md", ["python benchmarks/large_dict_recipes.py"]),
+    "how-many-values-ordinary-fields-can-hold": Section(
+        "docs/reference/sizes.md", ["python benchmarks/kept_objects.py --only folders"]
+    ),
     "large-states": Section(
         PAGE,
         [
