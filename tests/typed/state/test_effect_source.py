@@ -206,6 +206,53 @@ def test_subscript_is_an_effect_if_the_field_may_fill_itself(code, more) -> None
     assert edits(code("return 0", more=more), code("return self.counts[key]", more=more)) == {"add": False}
 
 
+QUEUE = """
+    queue: "Queue"
+
+    def __bool__(self):
+        return %s
+
+@dataclasses.dataclass
+class Queue:
+    due: list[str] = dataclasses.field(default_factory=list)
+    def %s(self, *more):
+        return len(self.due.pop())
+"""
+
+
+@pytest.mark.parametrize(
+    ("method", "result"),
+    [("__len__", "len(queue)"), ("__add__", "queue + 1"), ("__rmul__", "doubled(queue)"), ("__getattr__", "queue.a")],
+)
+def test_result_that_may_run_a_writing_operator_is_an_effect(code, method, result) -> None:
+    body, more = "queue = self.queue; return %s", QUEUE % ("True", method)
+    assert edits(code(body % "key", more=more), code(body % result, more=more)) == {"add": False}
+
+
+def test_result_that_may_run_a_writing_operator_of_the_state_is_an_effect(code) -> None:
+    more = QUEUE % ("bool(self.items.pop())", "take")
+    assert edits(code("return 0", more=more), code("return not self", more=more)) == {"add": False}
+
+
+@pytest.mark.parametrize("result", ["Receipt(key, size=queue.due)", "len(self.items)"])
+def test_operator_that_a_result_cannot_run_is_no_effect(code, result) -> None:
+    body, more = "queue = self.queue; return %s", QUEUE % ("True", "__len__")
+    assert edits(code(body % "key", more=more), code(body % result, more=more)) == {"add": True}
+
+
+@pytest.mark.parametrize("lazy", ["(self.items.pop() for _ in key)", "map(self.counts.pop, key)", "self.drain()"])
+def test_record_that_may_exhaust_an_iterator_is_an_effect(code, lazy) -> None:
+    more = """
+    def drain(self):
+        yield self.items.pop()
+
+class Batch(list):
+    pass
+"""
+    body = f"lazy = {lazy}; return %s"
+    assert edits(code(body % "key", more=more), code(body % "Batch(lazy)", more=more)) == {"add": False}
+
+
 def test_result_that_a_decorator_gets_is_an_effect(code) -> None:
     assert edits(code("return 0", "@stored"), code("return 1", "@stored")) == {"add": False}
 

@@ -1,15 +1,19 @@
 """Finds the values of `return` statements, and the functions, whose syntax can't change a state, even if it raises."""
 
 import ast
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
-from .syntax import Function, walk
+from .syntax import Function, path_of, walk
 
 _READING_BUILTINS = frozenset({"abs", "bool", "float", "int", "len", "repr", "round", "str"})
 
 _ITERATING_BUILTINS = frozenset({"all", "any", "list", "max", "min", "set", "sorted", "sum", "tuple"})
 """They would exhaust an iterator, and so run its code."""
+
+_CALLED_BUILTINS = _READING_BUILTINS | _ITERATING_BUILTINS
+
+_LAZY = ("map",), ("filter",)
 
 _VIEWS = frozenset({"items", "keys", "values"})
 
@@ -20,6 +24,24 @@ _READING = (
     *(ast.JoinedStr, ast.FormattedValue, ast.IfExp, ast.BoolOp, ast.BinOp, ast.UnaryOp),
     *(ast.boolop, ast.operator, ast.unaryop, ast.cmpop, ast.Return, ast.If, ast.Raise),
 )
+
+_PASSING = ast.Name, ast.Constant, ast.Attribute, ast.Tuple, ast.List, ast.keyword, ast.Call
+
+
+def may_run_operators(nodes: Collection[ast.AST], variables: Collection[str]) -> bool:
+    """Returns whether the parts of an expression may do more with a variable than to pass it on."""
+    states = {each.value for each in nodes if type(each) is ast.Attribute and path_of(each.value) == ("self",)}
+    names = {each.id for each in nodes if type(each) is ast.Name and each not in states}
+    is_passing = names.isdisjoint(_CALLED_BUILTINS) and all(isinstance(each, _PASSING) for each in nodes)
+    return not (is_passing or names.isdisjoint(variables))
+
+
+def gives_iterator(node: ast.AST) -> bool:
+    """Returns whether a part of a function leaves code for later. A record that gets the iterator may run it."""
+    match node:
+        case ast.Assign(value=value) | ast.AnnAssign(value=value) | ast.Return(value):
+            return type(value) is ast.GeneratorExp or (type(value) is ast.Call and path_of(value.func) in _LAZY)
+    return isinstance(node, ast.Yield | ast.YieldFrom)
 
 
 class Reader(NamedTuple):
