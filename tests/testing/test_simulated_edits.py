@@ -11,7 +11,7 @@ from raftfast.core.member.doubt import Doubt
 from raftfast.core.metadata.entries import DelVoter
 from raftfast.core.metadata.sessions import Sessions
 from raftfast.messages import Module
-from raftfast.runtime.divergence import comparison, referee
+from raftfast.runtime.divergence import comparison, recent_results, referee
 from raftfast.runtime.divergence.digests import Mode
 from raftfast.runtime.divergence.edits import Edits as Holds
 from raftfast.runtime.divergence.key_order import KeyOrder
@@ -252,7 +252,7 @@ class Steps(Edits):
         self._check_served([updated, returning])
         lost.start()
 
-    def answer_from_a_snapshot(self) -> None:
+    def answer_from_a_snapshot(self, *, has_witness: bool = True) -> None:
         """Its sender has a confirmed state, but has given the call another meaning."""
         updated, lagging, old = self.nodes
         self._update_or_rest(updated, self._make_release(is_change=True))
@@ -271,10 +271,18 @@ class Steps(Edits):
             self.call(old)
             self.read(updated)
         self.run_for(self._timeout / 2)
+        self.propose(old, b"other 1")  # the sender's results are right at the index of its snapshot
+        self.run_for(self._timeout / 10)
         assert not updated.member.sessions.unconfirmed[0]
         self.heal()
-        assert self.run_until(lambda: call.state != "open", 3 * self._timeout)
-        assert "another answer" in str(call.error)
+        if not has_witness:
+            self.partition([lagging], [old])
+        assert self.run_until(lambda: call.state != "open", 5 * self._timeout)
+        assert ("another answer" if has_witness else "no voter has confirmed") in str(call.error)
+
+    def answer_from_a_snapshot_without_a_witness(self) -> None:
+        self.answer_from_a_snapshot(has_witness=False)
+        self.heal()
 
     def get_a_periodic_verdict_of_another_form(self) -> None:
         """The forms of a wished comparison may be equal all the same, as when a record becomes a `TypedDict`."""
@@ -338,6 +346,11 @@ def test_answer_from_a_snapshot_needs_a_witness(monkeypatch) -> None:
     monkeypatch.setattr(Doubt, "others_edited_until", lambda self: 0)
     with pytest.raises(SimulationFailure, match="erased effect"):
         run_steps("answer_from_a_snapshot")
+
+
+def test_voter_that_has_dropped_a_result_does_not_judge_it_by_the_index_of_a_snapshot(monkeypatch) -> None:
+    monkeypatch.setattr(recent_results, "_MAX_BYTES", 0)
+    run_steps("answer_from_a_snapshot_without_a_witness")
 
 
 def test_only_a_wished_comparison_finds_that_an_edit_cannot_be_compared() -> None:

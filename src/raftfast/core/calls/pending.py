@@ -139,6 +139,8 @@ class HeldAnswer:
     since: float
     lacks_only_state: bool
     """Whether a comparison of states is enough to confirm it, because of the source or of a report."""
+    is_hearsay: bool
+    """Whether the answers are from a doubtful snapshot. `index` is then that of the snapshot."""
     needs_state: bool = False
     """Whether it waits for such a comparison, because no report alone has confirmed it."""
 

@@ -45,9 +45,14 @@ _OTHER_STATE = "has got another state"
 class _Question(NamedTuple):
     key: bytes
     at: int
-    """The index of the entry."""
+    """The index of the entry, or 0 if the asker does not know it."""
     size: int
     """The number of its commands."""
+
+
+def _question_about(held: HeldAnswer) -> _Question:
+    """A witness may have right results at the index of a snapshot, and yet a wrong one for an earlier entry."""
+    return _Question(held.key, 0 if held.is_hearsay else held.index, held.token.count)
 
 
 class Witnesses:
@@ -92,8 +97,9 @@ class Witnesses:
         if not is_own or is_right or not self._code.in_force.may_have_calls(proposal.entry):
             return False
         now, is_proven = self._clock(), self._own.is_proven and not is_hearsay
-        self._held.append(HeldAnswer(proposal.key, proposal.token, results, index, member.sessions, now, is_proven))
-        self._ask_soon(_Question(proposal.key, index, proposal.count))
+        held = HeldAnswer(proposal.key, proposal.token, results, index, member.sessions, now, is_proven, is_hearsay)
+        self._held.append(held)
+        self._ask_soon(_question_about(held))
         if member.raft.is_leader and isinstance(member.state_machine, LeveledMachine):
             member.state_machine.announce()  # the witness must learn of the commit
         self.on_held()
@@ -138,7 +144,7 @@ class Witnesses:
             self._witness = ""
             for held in late:
                 held.needs_state |= now > held.since + config.node_timeout / 3
-                self._ask_soon(_Question(held.key, held.index, held.token.count))
+                self._ask_soon(_question_about(held))
 
     def _is_still_right(self, held: HeldAnswer) -> bool:
         return held.sessions is self._member.sessions and self._own.is_right_at(held.index)
@@ -170,7 +176,7 @@ class Witnesses:
         for held in self._held:
             if held.index <= index:
                 held.needs_state = True
-                self._ask_soon(_Question(held.key, held.index, held.token.count))
+                self._ask_soon(_question_about(held))
 
     def on_overruled(self) -> None:
         self._end(lambda held: held.needs_state, _OTHER_STATE)
@@ -281,7 +287,7 @@ class Witnesses:
         return found if found is not None and found.at > self._own.copied_until else None
 
     def _index_of(self, question: _Question) -> int:
-        """An asker that has its results from a snapshot knows only the index of that."""
+        """Returns 0, for which no result counts, if neither the asker nor this member knows the entry's index."""
         return question.at if (found := self._recent(question)) is None else found.at
 
     def _stored_outcomes(self, question: _Question, *, needs_state: bool) -> tuple[bytes, bytes]:
