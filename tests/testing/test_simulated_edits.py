@@ -46,7 +46,7 @@ def test_run_fails_if_outcomes_are_not_compared(monkeypatch) -> None:
 
 
 def test_run_fails_if_equal_states_excuse_each_result(monkeypatch) -> None:
-    monkeypatch.setattr(Unconfirmed, "is_proven", True)
+    monkeypatch.setattr(Witnesses, "_lacks_only_state", lambda self, held: True)
     assert_fails("change_is_erased", "erased effect")
 
 
@@ -64,6 +64,10 @@ def test_run_fails_if_no_voter_reports_after_a_switch(monkeypatch) -> None:
 
 def test_results_of_the_code_in_force_need_a_witness_while_the_state_is_unconfirmed() -> None:
     Edits(30, 5, episodes=["change_is_erased_at_the_switch"]).run()
+
+
+def test_learner_with_the_former_code_has_no_proof_for_what_the_voters_have_applied() -> None:
+    Edits(30097, 3, episodes=["change_with_learners"]).run()
 
 
 def test_run_fails_if_reads_do_not_wait(monkeypatch) -> None:

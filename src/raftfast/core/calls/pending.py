@@ -137,12 +137,14 @@ class HeldAnswer:
     sessions: SessionTable
     """Stands for the state that has given the answers. An install replaces both."""
     since: float
-    lacks_only_state: bool
-    """Whether a comparison of states is enough to confirm it, because of the source or of a report."""
+    is_proven: bool
+    """Whether the source proves that the entries up to it have had the effect of the code that was then in force."""
     is_hearsay: bool
     """Whether the answers are from a doubtful snapshot. `index` is then that of the snapshot."""
     needs_state: bool = False
-    """Whether it waits for such a comparison, because no report alone has confirmed it."""
+    """Whether it waits for a comparison of states, because no report alone has confirmed it."""
+    has_equal_report: bool = False
+    """Whether a report confirms it together with such a comparison."""
 
 
 class PendingProposals:

@@ -149,6 +149,10 @@ class Witnesses:
     def _is_still_right(self, held: HeldAnswer) -> bool:
         return held.sessions is self._member.sessions and self._own.is_right_at(held.index)
 
+    def _lacks_only_state(self, held: HeldAnswer) -> bool:
+        """A proof ends with a switch to other effects, because the voters may have given those to the entry already."""
+        return held.has_equal_report or (held.is_proven and self._code.in_force.has_same_effects())
+
     def on_confirmed(self) -> None:
         """Lets the answers go that have lacked only a confirmed state.
 
@@ -160,9 +164,9 @@ class Witnesses:
         def is_confirmed(held: HeldAnswer) -> bool:
             if held.sessions is not self._member.sessions:  # a process that lags has installed a snapshot meanwhile
                 is_right = held.index <= self._member.raft.last_applied and own.is_right_at(held.index)
-                return is_right and held.lacks_only_state and not own.has_differed
+                return is_right and self._lacks_only_state(held) and not own.has_differed
             return own.is_right_at(held.index) and (
-                held.lacks_only_state
+                self._lacks_only_state(held)
                 or (held.needs_state and may_lack_witness)
                 or own.has_right_results_at(held.index)
                 or own.has_history_at(held.index)
@@ -180,6 +184,8 @@ class Witnesses:
 
     def on_overruled(self) -> None:
         self._end(lambda held: held.needs_state, _OTHER_STATE)
+        for held in self._held:
+            held.is_proven = False
 
     def _end(self, is_chosen: Callable[[HeldAnswer], bool], trouble: str | None) -> None:
         member = self._member
@@ -210,8 +216,10 @@ class Witnesses:
                     same.add(held)
                 elif own == _UNKNOWN or (outcome == _UNKNOWN and as_agreed in (_AGREED, _OF_0_19)):
                     held.needs_state = True
-                elif held.lacks_only_state or self._outcome(results, as_agreed=True) in (outcome, as_agreed):
-                    held.needs_state = held.lacks_only_state = True
+                elif self._outcome(results, as_agreed=True) in (outcome, as_agreed):
+                    held.needs_state = held.has_equal_report = True
+                elif self._lacks_only_state(held):
+                    held.needs_state = True
                 else:
                     other.add(held)
         self._end(same.__contains__, None)
