@@ -220,13 +220,13 @@ def jobs_for(kind: Kind, count: int) -> dict[str, Job]:
     writer = kind.earlier or kind
     written = {user(n)[0]: writer.make(n) for n in range(count)}
     commands = list(map(store_for(writer).put.encode, batches(list(written.values()), 100)))
-    pieces = list(form_of(dict[str, writer.hint]).pieces(written, size=PIECE_BYTES))
+    pieces = list(form_of(dict[str, writer.hint]).short().pieces(written, size=PIECE_BYTES))
 
     records = {user(n)[0]: kind.make(n) for n in range(count)}
     lists = list(batches(list(records.values()), 100))
     store = store_for(kind)()
-    field = form_of(dict[str, kind.hint])
-    large_field = LargeForm(raftfast.LargeDict[str, kind.hint])
+    field = form_of(dict[str, kind.hint]).short()
+    large_field = LargeForm(raftfast.LargeDict[str, kind.hint]).short()
     large_dict = large_field.decode_pieces(pieces, PIECE_BYTES)
     if not records == field.decode_pieces(pieces, PIECE_BYTES) == dict(large_dict):
         raise RuntimeError(f"a restore has changed the records of {kind.hint}")

@@ -155,15 +155,19 @@ CASES: list[tuple[Any, Any]] = [
     ),
 ]
 
+MODEL_CASES: list[tuple[Any, Any]] = []
+"""Those that have a short form too."""
+
 if find_spec("pydantic"):
     from pydantic import AnyUrl, PrivateAttr, create_model
 
     Label = create_model("Label", text=(str, ...), sizes=(list[int], []))
-    CASES.append((list[Label], [Label(text="a", sizes=[1]), Label(text="")]))
+    MODEL_CASES.append((list[Label], [Label(text="a", sizes=[1]), Label(text="")]))
     Open = create_model("Open", __cls_kwargs__={"extra": "allow"}, size=(int | str, 0))
-    CASES.append((list[Label | Open], [Open(size="a"), Open(more=[1]), Label(text="a")]))
+    MODEL_CASES.append((list[Label | Open], [Open(size="a"), Open(more=[1]), Label(text="a")]))
     Page = create_model("Page", url=(AnyUrl, ...), label=(Label, ...), _views=(int, PrivateAttr(0)))
-    CASES.append((Page, Page(url="https://example.com/a", label=Label(text="a", sizes=[1]))))
+    MODEL_CASES.append((Page, Page(url="https://example.com/a", label=Label(text="a", sizes=[1]))))
+    CASES += MODEL_CASES
 
 ODD_TEXTS = [
     b"",

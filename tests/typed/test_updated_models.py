@@ -58,6 +58,7 @@ def names_in(members: Members) -> list[set[str]]:
 
 def with_owner(text: bytes) -> bytes:
     """Returns a snapshot or a command as raftfast 0.10 writes it for `New(share=5, owner="")`."""
+    text = text.replace(b'"?":2', b'"__fields_set__?":["share"]')
     assert b'["share"]' in text
     return text.replace(b'["share"]', b'["owner","share"]')
 

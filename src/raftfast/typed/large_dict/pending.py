@@ -46,7 +46,7 @@ def pending_update(own: Form, known: Tree) -> PendingUpdate | None:
     """Takes the form that the rows have, and the agreed type. Returns None if the agreement must convert all rows."""
     tree = with_defaults_of(known, own.tree)
     try:
-        form = Form(own.hint, common_tree(known, tree, "", as_other=True))
+        form = Form(own.hint, common_tree(known, tree, "", as_other=True)).short()
         if may_fail(form) or _resets_more(form) or not _keeps_keys(form, known, tree):
             return None
         for record in form.builder.records:
@@ -91,5 +91,6 @@ def _reset_new_fields(record: RecordShape) -> None:
     for field in record.fields.values():
         if field.rule is FieldRule.OMIT and not field.is_optional:
             default = sorted(record.adapter.names) if field.name == FIELDS_SET else field.missing()
-            field.default = field.shape.write(default, MAX_STORED_DEPTH, SizeBudget())
+            is_number = field.name == FIELDS_SET and record.is_short
+            field.default = "0" if is_number else field.shape.write(default, MAX_STORED_DEPTH, SizeBudget())
             field.rule = FieldRule.RESET

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from itertools import chain, cycle
 from typing import Any
 
-from .records import FIELDS_SET
+from .records import FIELDS_SET, UNSET
 from .trees import NO_VALUE, Tree, head_of
 from .type_names import paired
 
@@ -40,7 +40,7 @@ def _is_same(tree: Tree, value: Any, default: Any) -> bool:
 
 
 def _is_same_record(record: Tree, value: dict[str, Any], default: dict[str, Any]) -> bool:
-    for name in (record.keys() | value.keys()) - {FIELDS_SET}:
+    for name in (record.keys() | (value.keys() - {UNSET})) - {FIELDS_SET}:
         tree, *recorded = record.get(name, [None])
         missing = recorded[0] if recorded else NO_VALUE
         if not _is_same(tree, value.get(name, missing), default.get(name, missing)):
