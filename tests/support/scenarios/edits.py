@@ -804,7 +804,9 @@ class Edits(ClientSimulation):
         def call() -> None:
             if ready := [it for it in [*voters, *self.clients] if it.is_up and is_ready(it.member)]:
                 node = self.rng.choice(ready)
-                calls.append((node, node.life, self.propose(node, default_command(self.rng))))
+                # Beyond `max_pending`, a call raises Busy in any deploy. The process needs some of that itself.
+                if sum(it is node and each.state == "open" for it, _, each in calls) < self.config.max_pending - 2:
+                    calls.append((node, node.life, self.propose(node, default_command(self.rng))))
             self.run_for(self._timeout * self.rng.choice((0.001, 0.02)))
 
         self._switch(voters, release, call)
