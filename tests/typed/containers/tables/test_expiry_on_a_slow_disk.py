@@ -11,7 +11,7 @@ import pytest
 from hanging_disk import Hang, hanging
 from node_cluster import CONFIG, PATIENCE
 from raftfast import Node
-from raftfast.node.internals import tables_of
+from raftfast.node.internals import run_of, tables_of
 
 pytestmark = pytest.mark.medium
 
@@ -41,7 +41,10 @@ async def test_one_commit_removes_all_that_expired_during_the_last_one(tmp_path:
         hang.release()
         while tables.over():
             await asyncio.sleep(0.01)
-        assert node.status().last_applied - before == 2
+        log = run_of(node).engine.driver.member.raft.log
+        entries = [log.line(index) for index in range(before + 1, log.last_index + 1)]
+        # The leader also records the age of keys, at any moment. That entry may be the one that hangs.
+        assert 1 <= sum(b"end [" in entry for entry in entries) <= 2
         assert not len(keys)
         assert not len(hits)
         assert [await jobs.get() for _ in range(10)] == list(range(10))
