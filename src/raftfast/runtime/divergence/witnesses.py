@@ -36,7 +36,7 @@ _AGREED = b"agreed"
 """Ends a report if no result has a field that the agreed program lacks."""
 
 _OF_0_19 = b"other"
-"""What that release may send in its place."""
+"""A member of 0.19 may end a report with this word, where this release sends a hash."""
 
 _OTHER_CODE = "this process runs other code for a command than most voters"
 _OTHER_STATE = "has got another state"
