@@ -53,11 +53,6 @@ def shops(tmp_path, monkeypatch) -> dict[str, Any]:
     return {name: releases.load(SHOP.format(body)).Shop for name, body in bodies.items()}
 
 
-@pytest.fixture
-def never_quiet(monkeypatch) -> None:
-    monkeypatch.setattr("raftfast.runtime.divergence.changed_code.CodeWatch._store", lambda *args: None)
-
-
 def counted(nodes: list[Node[Any]], name: str) -> int:
     return sum(node.status().counters.get(name, 0) for node in nodes)
 

@@ -299,8 +299,8 @@ async def test_edit_that_copies_a_shared_list_is_repaired(release, tmp_path) -> 
         assert node.state.rows[0] is node.state.rows[1]
 
 
+@pytest.mark.usefixtures("never_quiet")
 async def test_vouched_replay_puts_the_new_code_in_force(release, tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("raftfast.runtime.divergence.changed_code.CodeWatch._store", lambda *args: None)
     first, upper = release("first"), release("upper")
     async with site(tmp_path, each=lambda: {"state": first()}) as made:
         await begin(made)
@@ -568,11 +568,11 @@ async def test_member_that_may_be_wrong_gives_no_backup(release, tmp_path, monke
             await node.backup()
 
 
+@pytest.mark.usefixtures("never_quiet")
 async def test_awaited_voter_that_was_started_with_the_edit_keeps_its_call_with_the_previous_release(
     release, tmp_path, monkeypatch, caplog
 ) -> None:
     """The steps of "An edit waits for a voter" in the runbook."""
-    monkeypatch.setattr("raftfast.runtime.divergence.changed_code.CodeWatch._store", lambda *args: None)
     first, upper = release("first"), release("upper")
     async with site(tmp_path, each=lambda: {"state": first()}, settings={"node_timeout": ELECTIONS}) as made:
         await begin(made)

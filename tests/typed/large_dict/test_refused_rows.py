@@ -59,7 +59,7 @@ def bank(*, checks_in: str) -> State:
     return Bank()
 
 
-@pytest.mark.usefixtures("quick_comparisons")
+@pytest.mark.usefixtures("quick_comparisons", "never_quiet")
 @pytest.mark.parametrize(("corrected", "debt_of_bob"), [("command", 0), ("nowhere", 500)])
 async def test_members_that_a_setter_has_stopped_start_without_its_check(
     corrected: str, debt_of_bob: int, caplog: pytest.LogCaptureFixture
