@@ -360,3 +360,66 @@ def test_command_that_counts_outside_the_fields_is_refused(load: Load, members: 
 )
 def test_sound_count_by_a_command_is_accepted(load: Load, program: str) -> None:
     assert refuse_nondeterministic(load(program).Counting()) == []
+
+
+def set_by_atomic_command(members: str, lines: str, head: str = LIBRARIES["dataclass"]) -> str:
+    program = counted_by_command(members, lines, head).replace("raftfast.State", "raftfast.State, atomic=True")
+    return program.replace("dict[", "raftfast.LargeDict[") + "    def pay(self, row: Row): row._x = 1\n"
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "program",
+    [
+        set_by_atomic_command("", "row._x = 1"),
+        set_by_atomic_command(BEGUN, "row._x -= 1"),
+        set_by_atomic_command("_x = False", "self.rows['a']._x, row.start = True, 1"),
+        set_by_atomic_command("", "for each in self.rows.values(): each._x = 1"),
+        set_by_atomic_command("", "self.pay(row)"),
+        set_by_atomic_command("", "row._x = 1").replace("raftfast.command", "raftfast.command(deterministic=True)"),
+        *(set_by_atomic_command("", "row._x = 1", LIBRARIES[each]) for each in ("attrs", "msgspec", "pydantic")),
+    ],
+    ids=["new", "begun", "of the class", "loop", "method", "vouched for", "attrs", "msgspec", "pydantic"],
+)
+def test_atomic_command_that_sets_a_private_attribute_is_refused(load: Load, program: str) -> None:
+    state = load(program).Counting()
+    (refusal,) = refuse_nondeterministic(state)
+    assert "._x` (" in refusal
+    assert "which is lost when the command ends" in refusal
+    assert ('put "cache" into its name' if "pydantic" in program else "declare `_x: ClassVar`") in refusal
+    state.apply(1, b"step []")  # an old log still replays
+
+
+LAZY = f"{BEGUN}\n    def total(self):\n        self._x = self._x or 2 * self.start\n        return self._x"
+LINKED = """
+@dataclass
+class Part:
+    size: int = 0
+@dataclass
+class Row:
+    parts: list[Part] = field(default_factory=lambda: [Part()])"""
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "program",
+    [
+        set_by_atomic_command("_x: int = 0", "row._x = 1"),
+        set_by_atomic_command("_x: ClassVar", "row._x = 1"),
+        set_by_atomic_command("", "row._x_cache = 1"),
+        set_by_atomic_command("_x = functools.cached_property(lambda self: 1)", "row._x = 1"),
+        set_by_atomic_command(LAZY, "row.start += 1; row._x = 0"),
+        set_by_atomic_command("def __post_init__(self): self._x = 2 * self.start", "row.start += 1; row._x += 2"),
+        set_by_atomic_command("def __post_init__(self): self._x = threading.Lock()", "with row._x: row.start += 1"),
+        set_by_atomic_command("def __post_init__(self): self.parts[0]._x = self", "row.parts[0]._x = row", LINKED),
+        set_by_atomic_command("def __setattr__(self, _, value): vars(self)['start'] = value", "row._x = 1"),
+        set_by_atomic_command("", "stats = Stats(); stats._x = 1"),
+        set_by_atomic_command("", "row._x = 1").replace(", atomic=True", ""),
+    ],
+    ids=["field", "declared", "named", "cached", "lazy", "computed", "lock", "link", "hook", "no record", "plain"],
+)
+def test_sound_private_attribute_of_an_atomic_command_is_accepted(load: Load, program: str) -> None:
+    state = load(program).Counting()
+    assert refuse_nondeterministic(state) == []
+    state.apply(1, b"step []")
+    assert "a" in state.rows

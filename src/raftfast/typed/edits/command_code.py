@@ -17,7 +17,7 @@ from raftfast.typed.containers.tables.tables import Tables
 from raftfast.typed.large_dict.mapping import LargeDict
 from raftfast.typed.machine.router import OWN, Router
 from raftfast.typed.state.enum_orders import enum_orders, reordered
-from raftfast.typed.state.lost_attributes import is_reset
+from raftfast.typed.state.lost_attributes import is_lost_unseen, is_reset, mark_for
 from raftfast.typed.state.source import BODY, Files, Parts, Reach, Search, differing, digest_of, modules_of, recipes_of
 from raftfast.typed.state.state import Command, State
 
@@ -114,7 +114,7 @@ def _read(state: State) -> _Commands:
     containers = _containers_of(state)
     for name, command in commands.items():
         for version, (function, _) in command.sources.items():
-            digests, (local_use, constants) = reach.digests_of(function), search.findings_in(function)
+            digests, (local_use, constants, assignments) = reach.digests_of(function), search.findings_in(function)
             orders, effect = enum_orders(state, digests.source), digests.source
             with files.attempt("the results of a command"):
                 effect = reach.effect_of(function, containers) or effect
@@ -126,6 +126,13 @@ def _read(state: State) -> _Commands:
                 orders,
                 hash_of([text.encode()])[:16],
             )
+            for kinds, attribute, place in assignments if plan.is_atomic and not version else ():
+                if all(is_lost_unseen(records, kind, attribute) for kind in kinds):
+                    found.refusals[name] = (
+                        f"{plan.name}.{name} sets {place}, which is lost when the command ends: make it a field. If "
+                        f"it is no data, {mark_for(kinds[0], attribute)}; see docs/objects.md"
+                    )
+                    break
             if local_use and not (version or command.is_vouched_for):
                 found.refusals[name] = (
                     f"{plan.name}.{name} uses {local_use}, which differs between members and in a replay: pass the "
@@ -169,7 +176,8 @@ def _reached(state: State, commands: Mapping[str, Any]) -> tuple[Files, Reach]:
 def refuse_nondeterministic(state: State) -> list[str]:
     """Makes the calls of a state's nondeterministic commands raise TypeError, and returns the texts of these errors.
 
-    The commands themselves stay, so that a log with their calls still opens.
+    So do those of an atomic command that sets an attribute which would be lost. The commands themselves stay, so that a
+    log with their calls still opens.
     """
     refusals = _commands_of(state).refusals
     for name, reason in refusals.items():

@@ -19,15 +19,31 @@ def check_attributes(records: Iterable[RecordShape], classes: Classes) -> None:
         for method, write in code.changes():
             is_link = method.name in links and write.way is Way.ASSIGN and write.name not in write.value.attributes
             if not is_link and _is_dropped(kind, code, write, classes):
-                # A model of pydantic refuses an assignment to a `ClassVar`.
-                is_model = hasattr(kind, "__private_attributes__")
-                mark = 'put "cache" into its name' if is_model else f"declare `{write.name}: ClassVar`"
                 raise TypeError(
                     f"{kind.__name__}.{write.name} is no field, so a restart would lose what "
                     f"`{ast.unparse(write.node):.100}` stores there ({method.function.__code__.co_filename}, line "
                     f"{write.node.lineno}). Make it a field of a supported type, with a default. If it is no data, "
-                    f"{mark}; see docs/reference/state.md#refused-classes"
+                    f"{mark_for(kind, write.name)}; see docs/reference/state.md#refused-classes"
                 )
+
+
+def mark_for(kind: type, name: str) -> str:
+    """Says how to mark an attribute as harmless. A model of pydantic refuses an assignment to a `ClassVar`."""
+    return 'put "cache" into its name' if hasattr(kind, "__private_attributes__") else f"declare `{name}: ClassVar`"
+
+
+def is_lost_unseen(records: Iterable[RecordShape], kind: type, name: str) -> bool:
+    """Returns whether the end of an atomic command would drop an attribute of a class, without an error.
+
+    That end can't judge a name with `_`: a reader or a log line may have filled a cache on only one member.
+    """
+    if not name.startswith("_") or name.startswith("__") or name in getattr(kind, "__private_attributes__", ()):
+        return False
+    classed = (each for each in records if not each.adapter.is_dict)
+    codes = {each.kind: code_of(each.kind, frozenset(each.adapter.names)) for each in classed}
+    if kind not in codes or any(name in each.given for each in codes.values()):
+        return False
+    return codes[kind].is_unmanaged(name)
 
 
 def is_reset(records: Iterable[RecordShape], name: str) -> bool:

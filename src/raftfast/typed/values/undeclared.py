@@ -92,6 +92,14 @@ class ClassCode:
         writers = {method.name for method, _ in self._writes.get(name, ())}
         return is_begun and writers <= _CONSTRUCTORS and not (name in self._stored or self.is_computed(name))
 
+    def is_unmanaged(self, name: str) -> bool:
+        """Returns whether the class neither stores, marks nor computes an attribute. It may give it a first value."""
+        if hasattr(type(part := getattr_static(self._kind, name, None)), "__get__") and not ismemberdescriptor(part):
+            return False
+        has_hook = any(each.name == "__setattr__" for each in self._methods)  # it may keep the value in a field
+        is_written = any(method not in self._constructors for method, _ in self._writes.get(name, ()))
+        return not (has_hook or is_written or name in self._stored or self.is_computed(name))
+
     def _sources(self, name: str) -> set[str]:
         """Returns the attributes and arguments from which a constructor computes an attribute, or a lazy method."""
         found: set[str] = set()

@@ -39,11 +39,21 @@ _INDIRECT = frozenset({"super", "locals", "vars", "globals", "eval", "exec", "se
 """Calls that reach the state or later values, although they name no variable."""
 
 
+class Assignment(NamedTuple):
+    """A place where a method of the state sets an attribute of another object."""
+
+    kinds: list[type]
+    """The classes that the object may have. `Any` stands for an unknown one."""
+    name: str
+    place: str
+
+
 class Findings(NamedTuple):
     local_use: str
     """The first expression whose value differs between members, with its file and line. Empty if there is none."""
     constants: dict[str, list[str]]
     """The `repr` of each constant in capitals, once for each function that names it."""
+    assignments: list[Assignment]
 
 
 class _Call(NamedTuple):
@@ -89,6 +99,7 @@ class _Summary:
         self.resets: set[str] = set()
         """Those that it sets otherwise. They are no counters, but scratch space."""
         self.constants: dict[str, str] = {}
+        self.assignments: list[Assignment] = []
         self.calls: list[_Call] = []
         self.defaults: set[ast.expr] = set()
         """The defaults of records that count as its own code."""
@@ -115,9 +126,9 @@ class Search:
         """Never raises."""
         with self._files.attempt("a whole command"):
             if is_function(function := inspect.unwrap(method)):
-                use, constants = self._findings(function, is_exact=False)
-                return Findings(use and self._findings(function, is_exact=True).local_use, constants)
-        return Findings("", {})
+                found = self._findings(function, is_exact=False)
+                return found._replace(local_use=found.local_use and self._findings(function, is_exact=True).local_use)
+        return Findings("", {}, [])
 
     def _findings(self, command: FunctionType, *, is_exact: bool) -> Findings:
         """With `is_exact`, it skips timers and the fallbacks for given values. That is slower, and loses constants."""
@@ -141,7 +152,7 @@ class Search:
                 uses += [*summary.uses, *(use for name, use in summary.counters.items() if name not in resets)]
             for name, text in summary.constants.items():
                 constants[name].append(text)
-        return Findings(uses[0] if uses else "", dict(constants))
+        return Findings(uses[0] if uses else "", dict(constants), [it for each in reached for it in each.assignments])
 
     # ------------------------------------------------------------------ functions
 
@@ -284,8 +295,12 @@ class Search:
             self._follow(summary, found, None, None, code)
 
     def _search_hooks(self, summary: _Summary, node: ast.Attribute | ast.Subscript, code: _Code) -> None:
-        """Searches what an object runs for `row[key]` or `row.name = value`."""
-        for kind in map(kind_of, filter(code.types.is_own, code.types.of(node.value))):
+        """Searches what an object runs for `row[key]` or `row.name = value`, and notes the latter."""
+        hints = code.types.of(node.value)
+        # A constructor may call any other function to derive an attribute, so only the state's methods count.
+        if isinstance(node, ast.Attribute) and hints and code.call and code.call.owner is self._files.state:
+            summary.assignments.append(Assignment(list(map(kind_of, hints)), node.attr, code.names.place_of(node)))
+        for kind in map(kind_of, filter(code.types.is_own, hints)):
             if isinstance(node, ast.Subscript):
                 hooks = [inspect.getattr_static(kind, _ITEM_METHODS[type(node.ctx)], None)]
             else:
