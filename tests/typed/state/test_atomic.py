@@ -137,6 +137,7 @@ FAILURES = {
     "self.seats[2] = Box()": "not Box",
     "self.seats[2].buyer = 'ann'": "would lose buyer, which is no field",
     "self.carts['a'].total = 99": "would lose total, which is no field",
+    "self.seats[2].rest = iter([1])": "would lose rest, which is no field",
     "self.users['a']._visits += 1": "would lose _visits, which is no field",
     "self.seats[2].counts = Counter('a')": r"Office\.seats\[2\]\.counts is a Counter",
     "self.seats[2].notes.append(self.seats[2].notes)": "must be str",
@@ -247,6 +248,67 @@ def test_derived_attributes_follow_and_caches_are_dropped() -> None:
         {"prices": [1, 2], "total": 3},
         {"prices": [5], "total": 5},
     ]
+
+
+class Matcher:
+    """Is no supported type."""
+
+    def __init__(self, pattern: str) -> None:
+        self.pattern = pattern
+
+
+@dataclass
+class Rule:
+    pattern: str = ""
+
+    def __post_init__(self) -> None:
+        self.lock = threading.Lock()
+        self.matcher = Matcher(self.pattern) if self.pattern else None
+        self.hooks: list[Any] = []
+        self.callback = self.guard = None
+
+    def guarded(self) -> Any:
+        if self.guard is None:
+            self.guard = threading.Lock()
+        return self.guard
+
+
+class Rules(State, atomic=True):
+    rows: LargeDict[int, Rule]
+    rules: list[Rule]
+    seats: list[Seat]
+
+    @command(deterministic=True)
+    def run(self) -> None:
+        STEPS[-1](self)
+
+
+def run_rules(rules: Rules, text: str) -> None:
+    STEPS[:] = [code(text)]
+    rules.apply(1, Rules.run.encode())
+
+
+@pytest.mark.parametrize("place", ["self.rows[0]", "self.rules[0]"])
+@pytest.mark.parametrize("change", ["rest = iter([1])", "callback = print", "hooks.append(print)"])
+def test_attribute_of_an_unsupported_type_fails_the_command(place: str, change: str) -> None:
+    rules = Rules(rows={0: Rule()}, rules=[Rule()])
+    with pytest.raises(TypeError, match=f"would lose {change[:4]}"):
+        run_rules(rules, f"{place}.pattern = 'a'; {place}.{change}")
+    assert rules.rows[0] == rules.rules[0] == Rule()
+
+
+def test_record_may_make_its_own_attributes_of_unsupported_types() -> None:
+    rules = Rules()
+    run_rules(rules, "self.rows[0] = Rule(); self.rules.append(Rule('a')); self.rules[0].pattern = ''")
+    run_rules(rules, "for each in self.rows[0], self.rules[0]:\n with each.lock, each.guarded(): each.pattern += 'b'")
+    assert rules.rows[0] == rules.rules[0] == Rule("b")
+
+
+def test_unsupported_attribute_that_only_one_member_has_fails_no_command() -> None:
+    rules = Rules(seats=[Seat()])
+    vars(rules.seats[0])["lock"] = threading.Lock()
+    run_rules(rules, "self.seats[0].sold = True")
+    assert rules.seats == [Seat(True)]
 
 
 def test_key_gets_the_type_of_its_hint() -> None:

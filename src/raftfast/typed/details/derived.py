@@ -161,6 +161,15 @@ class LiveRecords:
         by_path = before.by_path or self._derived.of(before.found, {})
         return any(each is not ABSENT for each in self._derived.changed(by_path, outline, (), copy).values())
 
+    def first_changed(self, outline: walk.Outline, value: Any) -> tuple[Path, str]:
+        """Names an attribute for which `has_changed` is true, with the path of its record."""
+        found, changed = self._derived.changed_in(outline, value)
+        before = self.seen.get(id(value))
+        newer = set(self._set_since(before, found)) if before else set()
+        # The others may be derived, and only outdated.
+        own = {(path, name) for path, name, _, record in found.attributes if ((id(record),), name) in newer}
+        return min(changed.keys() & own or changed.keys(), key=repr, default=((), "an attribute"))
+
     def _set_since(self, before: _Before, found: walk.Walk) -> list[tuple[Path, str]]:
         """Returns the keys of `by_identity` for the attributes that are new or different."""
         now = self._by_identity(found, before.found)

@@ -75,6 +75,10 @@ class ClassCode:
         is_memo = any(_is_memo(*each) for each in self._writes.get(name, ()))
         return is_memo or self._is_cache(name) or name in self._unread or bool(self._sources(name))
 
+    def is_renewed(self, name: str) -> bool:
+        """Does that also for an attribute that a method makes from nothing when it needs it, such as a lock."""
+        return self.is_computed(name) or any(self._is_lazy(*each) for each in self._writes.get(name, ()))
+
     def has_first_value(self, name: str) -> bool:
         """Returns whether the source shows where a constructor sets an attribute."""
         return any(method in self._constructors for method, _ in self._writes.get(name, ()))

@@ -26,9 +26,9 @@ class Stored:
 
     def __init__(self, plan: Plan, name: str, records: LiveRecords, part: Shape | None = None) -> None:
         """`part` is the shape of those keys or values. `records` has what the running command has seen."""
-        self._plan = plan
         self._form = plan.fields[name]
         self._records = records
+        self._stored_records = LiveRecords(plan.derived)
         self._shape = self._form.shape if part is None else part
         self._opened = (*CONTAINERS, *{record.kind: None for record in self._form.builder.records})
         self.where = f"{plan.name}.{name}"
@@ -38,7 +38,7 @@ class Stored:
         self.derives = any(record.adapter.derive for record in self._form.builder.records)
         """Whether reading a value runs code of its records, which may give them further attributes."""
 
-    def text_of(self, value: Any, size_before: int = 0) -> bytes:
+    def text_of(self, value: Any, size_before: int = 0, *, is_stored: bool = False) -> bytes:
         """Raises Refused if the text would lose more than which parts are one object, or if it has grown too large."""
         limit = max(MAX_BYTES, size_before)
         try:
@@ -49,12 +49,15 @@ class Stored:
             raise Refused(
                 f"would have more than {MAX_BYTES:,} bytes: divide it among the keys of a LargeDict", ValueError
             )
-        self._check(self.outline, value)
+        self._check(self.outline, value, is_stored)
         return text
 
     def text_of_stored(self, value: Any) -> bytes:
-        """Does that for a value of the state. It may have any size, unless its text may be exponential."""
-        return self.text_of(value, _ANY_SIZE if recursion_of(self.outline) is Recursion.NONE else 0)
+        """Does that for a value of the state. It may have any size, unless its text may be exponential.
+
+        It may also have what no snapshot keeps, because a member that has restored one must get the same result.
+        """
+        return self.text_of(value, _ANY_SIZE if recursion_of(self.outline) is Recursion.NONE else 0, is_stored=True)
 
     def size_of_stored(self, value: Any) -> int:
         """Returns the bytes of that text, or 0 if there is none."""
@@ -63,7 +66,7 @@ class Stored:
         except Refused:
             return 0
 
-    def _check(self, outline: walk.Outline, value: Any) -> None:
+    def _check(self, outline: walk.Outline, value: Any, is_stored: bool) -> None:
         found = walk.Walk()
         found.visit(outline, (), value)
         for path, hint, odd in found.odd:
@@ -72,12 +75,13 @@ class Stored:
                 raise self._at(
                     path, f"is a {type(odd).__name__}, and would be stored as its hint says: change one of them"
                 )
-        if found.attributes and self._records.has_changed(outline, value):
-            path, name = min(self._plan.derived.changed_in(outline, value)[1], key=repr, default=((), "an attribute"))
+        records = self._stored_records if is_stored else self._records
+        if found.attributes and records.has_changed(outline, value):
+            path, name = records.first_changed(outline, value)
             raise self._at(path, f"would lose {name}, which is no field: make it a field or a property")
         for _, outer, container in found.keyed:
             for key in container:
-                self._check(outer.key if outer.kind == Kind.DICT else outer.item, key)
+                self._check(outer.key if outer.kind == Kind.DICT else outer.item, key, is_stored)
 
     def _at(self, path: Path, reason: str) -> Refused:
         refused = Refused(reason)
