@@ -47,6 +47,7 @@ class Cart:
 class User(pydantic.BaseModel):
     name: str = ""
     _visits: int = 0
+    _cache: int = 0
 
 
 class Gone(Exception):
@@ -260,6 +261,7 @@ class Matcher:
 @dataclass
 class Rule:
     pattern: str = ""
+    hits: ClassVar
 
     def __post_init__(self) -> None:
         self.lock = threading.Lock()
@@ -302,6 +304,23 @@ def test_record_may_make_its_own_attributes_of_unsupported_types() -> None:
     run_rules(rules, "self.rows[0] = Rule(); self.rules.append(Rule('a')); self.rules[0].pattern = ''")
     run_rules(rules, "for each in self.rows[0], self.rules[0]:\n with each.lock, each.guarded(): each.pattern += 'b'")
     assert rules.rows[0] == rules.rules[0] == Rule("b")
+
+
+@pytest.mark.parametrize("name", ["hits", "last_cache"])
+@pytest.mark.parametrize("value", ["1", "[1]", "print", "each.hooks"])
+def test_marked_attribute_is_dropped(name: str, value: str) -> None:
+    rules = Rules(rows={0: Rule()}, rules=[Rule()])
+    setattr(rules.rules[0], name, 7)  # as a reader does on one member
+    run_rules(rules, f"for each in self.rows[0], self.rules[0]: each.pattern = 'a'; each.{name} = {value}")
+    assert [(each.pattern, hasattr(each, name)) for each in (rules.rows[0], rules.rules[0])] == [("a", False)] * 2
+    with pytest.raises(TypeError, match="would lose other"):
+        run_rules(rules, f"each = self.rows[0]; each.{name} = {value}; each.other = 1")
+
+
+def test_private_cache_of_a_model_is_dropped() -> None:
+    office = new_office()
+    directly(office, code("self.users['a'].name = 'ann'; self.users['a']._cache = 1"))
+    assert (office.users["a"].name, office.users["a"]._cache) == ("ann", 0)
 
 
 def test_unsupported_attribute_that_only_one_member_has_fails_no_command() -> None:

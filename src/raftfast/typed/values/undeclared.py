@@ -64,7 +64,7 @@ class ClassCode:
             found += [each for each in self._methods if each not in found and leads_to(known, each)]
         return found
 
-    def _is_cache(self, name: str) -> bool:
+    def is_marked(self, name: str) -> bool:
         """Returns whether the class says that an attribute is no data."""
         return name in self._declared or is_cache_name(name)
 
@@ -73,7 +73,7 @@ class ClassCode:
     def is_computed(self, name: str) -> bool:
         """Returns whether a record that lacks an attribute may get it again from its fields, or needs none."""
         is_memo = any(_is_memo(*each) for each in self._writes.get(name, ()))
-        return is_memo or self._is_cache(name) or name in self._unread or bool(self._sources(name))
+        return is_memo or self.is_marked(name) or name in self._unread or bool(self._sources(name))
 
     def is_renewed(self, name: str) -> bool:
         """Does that also for an attribute that a method makes from nothing when it needs it, such as a lock."""
@@ -152,7 +152,7 @@ class ClassCode:
         for name, writes in self._writes.items():
             part = getattr_static(self._kind, name, None)
             is_descriptor = hasattr(type(part), "__get__") and not ismemberdescriptor(part)
-            if name in self._stored or name.endswith("__") or is_descriptor or self._is_cache(name):
+            if name in self._stored or name.endswith("__") or is_descriptor or self.is_marked(name):
                 continue
             for method, write in writes:
                 # The setter of a field keeps its value in another attribute.

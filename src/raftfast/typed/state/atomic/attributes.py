@@ -1,38 +1,44 @@
 """Decides which attributes of a record the end of an atomic command must not drop."""
 
+from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
 from raftfast.typed.details.derived import Attributes, Derived
-from raftfast.typed.details.describing import NO_DATA
+from raftfast.typed.details.describing import NO_DATA, Describer
 from raftfast.typed.state.plan import Plan
 from raftfast.typed.values import walk
-from raftfast.typed.values.undeclared import ClassCode, code_of
+from raftfast.typed.values.undeclared import code_of
 from raftfast.typed.values.walk_kinds import Path
 
 
-class CommandAttributes(Derived):
-    """Also counts an attribute of an unsupported type, of which it compares only the class.
+class AtomicAttributes(Derived):
+    """Takes an attribute for no data if its class marks it as a cache."""
 
-    So a lock from `__post_init__` is the same in each copy, and one from a command is not.
-    """
+    def __init__(self, plan: Plan, *, counts_unsupported: bool) -> None:
+        """If it `counts_unsupported`, it compares the class of an attribute that can't be described.
 
-    def __init__(self, plan: Plan) -> None:
+        So a lock from `__post_init__` is the same in each copy, and one from a command is not.
+        """
         super().__init__(plan.classes, plan.constants.by_id)
         records = (each for form in plan.fields.values() for each in form.builder.records)
-        self._fields = {each.kind: frozenset(each.adapter.names) for each in records}
-        self._renewed: dict[tuple[type, str], bool] = {}
+        fields = {each.kind: frozenset(each.adapter.names) for each in records}
+
+        @lru_cache(maxsize=1024)
+        def rules_of(kind: Any, name: str) -> tuple[bool, bool]:
+            code = code_of(kind, fields[kind])
+            return code.is_marked(name), counts_unsupported and not code.is_renewed(name)
+
+        self._rules_of: Callable[[Any, str], tuple[bool, bool]] = rules_of
 
     def of(self, found: walk.Walk, places: dict[int, Path], *, step: int = 1) -> Attributes:
-        attributes = super().of(found, places, step=step)
+        describer = Describer(self.classes, places, step=step)
+        attributes = {}
         for path, name, value, record in found.attributes:
-            if attributes[path, name] is NO_DATA and not self._is_renewed(type(record), name):
-                attributes[path, name] = type(value)
+            is_marked, is_compared = self._rules_of(type(record), name)
+            if is_marked:  # only one member may have filled it, so it must not change the other descriptions
+                attributes[path, name] = NO_DATA
+            else:
+                description = self.described(describer, value)
+                attributes[path, name] = type(value) if description is NO_DATA and is_compared else description
         return attributes
-
-    def _code_of(self, kind: Any) -> ClassCode:
-        return code_of(kind, self._fields[kind])
-
-    def _is_renewed(self, kind: type, name: str) -> bool:
-        if (kind, name) not in self._renewed:
-            self._renewed[kind, name] = self._code_of(kind).is_renewed(name)
-        return self._renewed[kind, name]

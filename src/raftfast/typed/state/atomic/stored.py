@@ -15,6 +15,8 @@ from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.shapes import PathKey, Refused, Shape, TooLarge
 from raftfast.typed.values.walk_kinds import Kind, Path
 
+from .attributes import AtomicAttributes
+
 MAX_BYTES = batch.MAX_COMMAND_BYTES
 """No row and no field may grow beyond it. A text repeats each shared part, so a small value may have an endless one."""
 
@@ -28,7 +30,7 @@ class Stored:
         """`part` is the shape of those keys or values. `records` has what the running command has seen."""
         self._form = plan.fields[name]
         self._records = records
-        self._stored_records = LiveRecords(plan.derived)
+        self._stored_records = LiveRecords(AtomicAttributes(plan, counts_unsupported=False))
         self._shape = self._form.shape if part is None else part
         self._opened = (*CONTAINERS, *{record.kind: None for record in self._form.builder.records})
         self.where = f"{plan.name}.{name}"

@@ -14,7 +14,7 @@ from raftfast.typed.values.encoding import MAX_STORED_DEPTH
 from raftfast.typed.values.shapes import ABSENT, Refused
 
 from . import steps
-from .attributes import CommandAttributes
+from .attributes import AtomicAttributes
 from .drafts import RowDraft, RowRules
 from .old_values import Place, shared_places
 from .stand_in import new_stand_in
@@ -37,7 +37,7 @@ class _Records(LiveRecords):
     """Has the end of the command forget what it has seen."""
 
     def __init__(self, plan: Plan, work: Work) -> None:
-        super().__init__(CommandAttributes(plan))
+        super().__init__(AtomicAttributes(plan, counts_unsupported=True))
         self._work = work
 
     def remember(self, outline: Any, value: Any, is_decoded: bool) -> None:
