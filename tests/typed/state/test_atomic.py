@@ -8,10 +8,12 @@ import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
 from typing import Any, ClassVar
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -328,6 +330,89 @@ def test_unsupported_attribute_that_only_one_member_has_fails_no_command() -> No
     vars(rules.seats[0])["lock"] = threading.Lock()
     run_rules(rules, "self.seats[0].sold = True")
     assert rules.seats == [Seat(True)]
+
+
+class Seasons(tzinfo):
+    """Names its offset only for a date, as the zones of dateutil do."""
+
+    def utcoffset(self, at: datetime | None) -> timedelta | None:
+        return None if at is None else timedelta(hours=1 + (4 <= at.month <= 10))
+
+    def dst(self, at: datetime | None) -> None:
+        return None
+
+
+class Winter(Seasons):
+    """Has one offset for all dates."""
+
+    def utcoffset(self, at: datetime | None) -> timedelta | None:
+        return None if at is None else timedelta(hours=1)
+
+
+class Localized(Winter):
+    """Is as a zone of pytz, which has an object for each of its offsets."""
+
+    __module__ = "pytz.tzfile"
+
+
+@dataclass(frozen=True)
+class Slot:
+    at: datetime
+
+
+class Diary(State, atomic=True):
+    last: datetime | None = None
+    either: datetime | str = ""
+    slot: Slot | None = None
+    fixed: frozenset[datetime]
+    times: list[datetime]
+    slots: LargeDict[int, Slot]
+    by_time: LargeDict[datetime, int]
+
+    @command(deterministic=True)
+    def run(self) -> None:
+        STEPS[-1](self)
+
+
+TIME_CHANGES = [
+    "self.last = at",
+    "self.either = at",
+    "self.slot = Slot(at)",
+    "self.fixed |= {at}",
+    "self.times = [at]",
+    "self.times.append(at)",
+    "self.slots[0] = Slot(at)",
+    "self.slots = {0: Slot(at)}",
+    "self.by_time[at] = 1",
+    "self.by_time = {at: 1}",
+]
+
+
+def store_time(diary: Diary, change: str, zone: tzinfo | None) -> None:
+    at = datetime(2027, 1, 1, 9, tzinfo=zone)
+    STEPS[:] = [lambda self: exec(change, {"self": self, "at": at, "Slot": Slot})]
+    diary.apply(1, Diary.run.encode())
+
+
+@pytest.mark.parametrize("change", TIME_CHANGES)
+def test_time_zone_that_would_lose_its_rules_fails_the_command(change: str) -> None:
+    diary = Diary()
+    before = b"".join(diary.snapshot())
+    for zone in Seasons(), Localized():
+        with pytest.raises(ValueError, match=r"Diary\..* would lose the rules of its time zone; use a zoneinfo"):
+            store_time(diary, change, zone)
+    assert b"".join(diary.snapshot()) == before
+    for zone in None, UTC, timezone(timedelta(hours=1)), ZoneInfo("Europe/Berlin"), Winter():
+        diary = Diary()
+        store_time(diary, change, zone)
+        assert b"2027-01-01T09:00" in b"".join(diary.snapshot())
+
+
+def test_stored_time_zone_gets_the_offset_that_a_restore_would_give() -> None:
+    diary = Diary()
+    diary.times.append(datetime(2027, 1, 1, tzinfo=Seasons()))  # as before the class was atomic
+    store_time(diary, "self.times.append(at)", UTC)
+    assert [each.tzinfo for each in diary.times] == [timezone(timedelta(hours=1)), UTC]
 
 
 def test_key_gets_the_type_of_its_hint() -> None:

@@ -1,6 +1,8 @@
 """Stores a value of an atomic state as its text, or not at all."""
 
 from collections import deque
+from collections.abc import Callable
+from datetime import datetime
 from typing import Any
 
 from raftfast.hot import batch
@@ -10,7 +12,9 @@ from raftfast.typed.large_dict.references import CONTAINERS, deep_copy
 from raftfast.typed.state.nesting import Recursion, is_tree, recursion_of
 from raftfast.typed.state.plan import Plan
 from raftfast.typed.values import walk
-from raftfast.typed.values.encoding import MAX_STORED_DEPTH
+from raftfast.typed.values.builtin_types import LOST_RULES, has_lost_rules
+from raftfast.typed.values.encoding import MAX_STORED_DEPTH, Form
+from raftfast.typed.values.inner_shapes import shapes_inside
 from raftfast.typed.values.pieces import codec_of
 from raftfast.typed.values.shapes import PathKey, Refused, Shape, TooLarge
 from raftfast.typed.values.walk_kinds import Kind, Path
@@ -39,6 +43,7 @@ class Stored:
         self.outline = outline_of(self._shape)
         self.derives = any(record.adapter.derive for record in self._form.builder.records)
         """Whether reading a value runs code of its records, which may give them further attributes."""
+        self._has_times = _has_times(self._shape)
 
     def text_of(self, value: Any, size_before: int = 0, *, is_stored: bool = False) -> bytes:
         """Raises Refused if the text would lose more than which parts are one object, or if it has grown too large."""
@@ -77,6 +82,8 @@ class Stored:
                 raise self._at(
                     path, f"is a {type(odd).__name__}, and would be stored as its hint says: change one of them"
                 )
+        if found.odd and not is_stored:
+            self._check_zones(found)
         records = self._stored_records if is_stored else self._records
         if found.attributes and records.has_changed(outline, value):
             path, name = records.first_changed(outline, value)
@@ -85,8 +92,26 @@ class Stored:
             for key in container:
                 self._check(outer.key if outer.kind == Kind.DICT else outer.item, key, is_stored)
 
-    def _at(self, path: Path, reason: str) -> Refused:
-        refused = Refused(reason)
+    def check_assigned(self, value: Any) -> None:
+        """Raises Refused for a time zone that would be lost. An assignment may copy it away before the command ends."""
+        if self._has_times and is_tree(self._shape, value):
+            self._check_assigned(self.outline, value)
+
+    def _check_assigned(self, outline: walk.Outline, value: Any) -> None:
+        found = walk.Walk()
+        found.visit(outline, (), value)
+        self._check_zones(found)
+        for _, outer, container in found.keyed:
+            for key in container:
+                self._check_assigned(outer.key if outer.kind == Kind.DICT else outer.item, key)
+
+    def _check_zones(self, found: walk.Walk) -> None:
+        for path, hint, odd in found.odd:
+            if hint.cls is datetime and _loses_zone(odd):
+                raise self._at(path, f"would lose {LOST_RULES}", ValueError)
+
+    def _at(self, path: Path, reason: str, kind: type[Exception] = TypeError) -> Refused:
+        refused = Refused(reason, kind)
         refused.path = self.steps_of(path)[::-1]
         return refused
 
@@ -125,6 +150,28 @@ class Stored:
     def error(self, refused: Refused, step: str = "", *, shows_keys: bool = True) -> Exception:
         """Returns the TypeError or ValueError for a refused value. `step` leads into a `LargeDict`."""
         return self._form.error(refused, self.where + step, shows_keys=shows_keys)
+
+
+def _has_times(shape: Shape) -> bool:
+    return any(datetime in each.kinds for each in (shape, *shapes_inside(shape)))
+
+
+def _loses_zone(value: object) -> bool:
+    """A command that makes a time with pytz may `normalize` it in a later one, which needs the rules."""
+    return isinstance(value, datetime) and has_lost_rules(value, allows_pytz=False)
+
+
+def copy_of_single(form: Form) -> Callable[[Any, int], Any]:
+    """Returns the function that copies what a command assigns to a field with a single value. It raises Refused."""
+    copy: Callable[[Any, int], Any] = form.codec.copy
+
+    def copy_time(value: Any, depth: int) -> Any:
+        new = copy(value, depth)
+        if new is not None and new.tzinfo is not value.tzinfo and _loses_zone(value):
+            raise Refused(f"would lose {LOST_RULES}", ValueError)
+        return new
+
+    return copy_time if _has_times(form.shape) else copy
 
 
 def is_immutable(outline: walk.Outline) -> bool:

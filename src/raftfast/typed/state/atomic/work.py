@@ -18,7 +18,7 @@ from .attributes import AtomicAttributes
 from .drafts import RowDraft, RowRules
 from .old_values import Place, shared_places
 from .stand_in import new_stand_in
-from .stored import Stored, is_immutable
+from .stored import Stored, copy_of_single, is_immutable
 
 _QUICK_BYTES = 5000
 """A larger field gets a warning, because its copy costs many times as much as a usual command."""
@@ -53,7 +53,9 @@ class Work(steps.Changes):
         plan: Plan = state._inner.plan
         self._plan = plan
         self._records = _Records(plan, self)
-        self._stored = {name: Stored(plan, name, self._records) for name in plan.outlines if name not in plan.large}
+        self._whole = {name: Stored(plan, name, self._records) for name in plan.outlines}
+        """Also has each `LargeDict`, for an assignment of the whole field."""
+        self._stored = {name: each for name, each in self._whole.items() if name not in plan.large}
         self._immutable = {name for name, each in self._stored.items() if is_immutable(each.outline)}
         self._texts: dict[str, bytes] = {}
         """The texts from which the command has its copies of fields."""
@@ -65,10 +67,11 @@ class Work(steps.Changes):
         self._holder = SimpleNamespace()
         self._executor: Any = SimpleNamespace(schema=self._inner.schema, after=None)
         """These stand for the state and its executor before `Assignments`."""
+        self._copies = {name: copy_of_single(form) for name, form in plan.fields.items() if name not in plan.outlines}
         super().__init__(
             state,
             vars(self._holder),
-            {name: form.codec.copy for name, form in plan.fields.items() if name not in plan.outlines},
+            self._copies,
             {name: RowRules(plan, name, self._records, self._check_alone) for name in plan.large},
             (RowDraft, partial(object.__new__, LargeDict)),
             (MAX_STORED_DEPTH, MAX_DECODED, MAX_DECODED_BYTES),
@@ -116,7 +119,10 @@ class Work(steps.Changes):
             return
         form = plan.fields[name]
         if name not in plan.outlines:
-            self.new[name] = form.copy(value, f"{plan.name}.{name}")
+            try:
+                self.new[name] = self._copies[name](value, MAX_STORED_DEPTH)
+            except Refused as refused:
+                raise form.error(refused, f"{plan.name}.{name}") from None
             return
         used = self.used
         if value is used.get(name, ABSENT):
@@ -126,6 +132,7 @@ class Work(steps.Changes):
         used.setdefault(name, None)  # the command can't have a part of a value that it has not read
         try:
             if self._assignments.originals or not self._assignments.can_assign(plan.outlines[name], value, used):
+                self._whole[name].check_assigned(value)
                 value = self._assignments.assigned(name, value, used, self._executor)
         except Refused as refused:
             raise form.error(refused, f"{plan.name}.{name}") from None
