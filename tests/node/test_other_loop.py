@@ -108,6 +108,7 @@ async def test_raw_commands_and_changes_of_the_cluster(tmp_path: Path) -> None:
     async with Node(tmp_path, host=HOST, bus_port=0, state_machine=Journal()) as node, node.session() as session:
         await node.propose(b"first")
         calls = {
+            "submit": lambda: node.submit(b"x"),
             "propose": lambda: node.propose(b"x"),
             "with a timeout": lambda: node.propose(b"x", timeout=5),
             "with wait": lambda: node.propose(b"x", wait=True),
@@ -117,11 +118,13 @@ async def test_raw_commands_and_changes_of_the_cluster(tmp_path: Path) -> None:
             "many in a session": lambda: session.propose_many([b"x", b"y"]),
             "add_slots": lambda: node.valkey.add_slots([1]),
             "announce": lambda: node.valkey.announce(hostname="other"),
+            "meet": lambda: node.meet(HOST, 1, node.bus_port),
             "forget": lambda: node.forget("0" * 40),
             "transfer_leadership": node.transfer_leadership,
             "compact": node.compact,
             "reset": node.reset,
             "close": node.close,
+            "abort": node.abort,
         }
         await assert_refused(node, calls)
         await session.propose(b"last")
@@ -152,11 +155,7 @@ def test_thread_that_has_started_the_node_is_refused_while_the_loop_rests_or_run
 
     thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()
-
-    async def until_a_timer() -> None:
-        await asyncio.sleep(max(node._running()._timers) - loop.time() + 0.01)
-
-    asyncio.run_coroutine_threadsafe(until_a_timer(), loop).result()
+    asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()
     with pytest.raises(RuntimeError, match="no effect"):
         on_new_loop(runs.add)
     assert asyncio.run_coroutine_threadsafe(runs.add(), loop).result() == 1
@@ -166,21 +165,22 @@ def test_thread_that_has_started_the_node_is_refused_while_the_loop_rests_or_run
     loop.close()
 
 
-def test_calls_that_wait_for_nothing_work_on_another_loop(tmp_path: Path) -> None:
-    async def without_waiting() -> asyncio.Future[bytes | None]:
+def test_calls_that_propose_nothing_work_on_another_loop_and_submit_works_on_none(tmp_path: Path) -> None:
+    async def without_waiting() -> None:
         assert await node.propose_many([]) == []
         assert node.publish("news", b"") == 0
-        return node.submit(b"from another loop")
+        with pytest.raises(RuntimeError, match="no effect"):
+            node.submit(b"from another loop")
 
     loop = asyncio.new_event_loop()
     journal = Journal()
     node = Node(tmp_path, host=HOST, bus_port=0, state_machine=journal)
     loop.run_until_complete(node.start())
-    for future in (on_new_loop(without_waiting), node.submit(b"from no loop")):
-        loop.run_until_complete(future)
+    on_new_loop(without_waiting)
+    loop.run_until_complete(node.submit(b"from no loop"))
     loop.run_until_complete(node.close())
     loop.close()
-    assert journal.commands == [b"from another loop", b"from no loop"]
+    assert journal.commands == [b"from no loop"]
 
 
 def test_lease_of_a_closed_node_can_be_released_on_another_loop(tmp_path: Path) -> None:
