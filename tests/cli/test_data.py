@@ -146,6 +146,16 @@ def test_dump_masks_secrets_unless_it_is_asked_for_them(make, cli):
     assert all(f"hunter{number}" in shown for number in range(5))
 
 
+def test_refusal_of_set_shows_no_stored_secret(node, cli):
+    secret = str(UUID(int=0xFEED))
+    node.dict("tokens", SecretStr).set("ann", SecretStr(secret))
+    for key in ("ann", "bob"):
+        refusal = cli("set", "tokens", key, '{"$secret": "hunter"}', code=1)
+        assert "is no UUID" in refusal
+        assert secret not in refusal
+        assert "hunter" not in refusal
+
+
 def test_command_that_the_log_has_twice_is_applied_once(node):
     node.counter("runs").add(1)
     conf = storage.inspect(Path("data", storage.CONF_NAME))
