@@ -17,6 +17,7 @@ from raftfast.runtime.divergence.edits import Edits as Holds
 from raftfast.runtime.divergence.key_order import KeyOrder
 from raftfast.runtime.divergence.unconfirmed import Unconfirmed
 from raftfast.runtime.divergence.witnesses import Witnesses
+from raftfast.runtime.feeds.feeds import Feeds
 from raftfast.runtime.ready import is_ready
 from raftfast.testing import SimulationFailure
 from scenarios.edits import EPISODES, Edits
@@ -98,6 +99,16 @@ def test_run_fails_if_a_switch_counts_on_a_member_that_catches_up(monkeypatch) -
 def test_run_fails_if_learners_get_no_notice(monkeypatch) -> None:
     monkeypatch.setattr(Doubt, "_send_notice", lambda self, info, until: None)
     assert_fails("change_with_learners")
+
+
+def test_run_fails_if_entries_reach_a_client_before_the_notice(monkeypatch) -> None:
+    monkeypatch.setattr(Feeds, "on_edit_notice", lambda self: None)
+    assert_fails("change_with_a_client_of_a_learner")
+
+
+def test_run_fails_if_a_proof_counts_before_the_switch(monkeypatch) -> None:
+    monkeypatch.setattr(Witnesses, "_lacks_switch", lambda self, held: False)
+    assert_fails("change_is_erased_before_the_switch", "erased effect")
 
 
 def test_run_fails_if_unconfirmed_states_outvote_others(monkeypatch) -> None:

@@ -145,6 +145,8 @@ class _Code(Code, CodeInForce):
         return b" r" in entry
 
     def put(self) -> None:
+        if self._node.simulation.timeline.now < self._node.simulation.switch_at:
+            return
         meanings = self._node.history.meanings + self._release.meaning
         self._write(b"code", b"%d %s" % (self._release.number, meanings.encode()))
 
@@ -306,6 +308,8 @@ class Edits(ClientSimulation):
         """Whether the former code may count too."""
         self.is_deaf = False
         """Whether all messages about outcomes are lost."""
+        self.switch_at = 0.0
+        """No switch can be written before this time, as on a full disk."""
         self.repair_count = 0
         self.losses: list[str] = []
         """The excused ones."""
@@ -326,6 +330,8 @@ class Edits(ClientSimulation):
         )
         if "change_with_learners" in self._episodes:
             config = Config(node_timeout=1.0, max_voters=max(2, nodes - 2))
+        if {"change_with_a_client_of_a_learner", "change_is_erased_before_the_switch"} & {*self._episodes}:
+            config = Config(node_timeout=1.0, max_voters=nodes - 2)
         machine = {"state_machine": History, "command": default_command, "digest": _registers_of}
         super().__init__(seed, nodes, clients=0, config=config, keep=keep, **machine)
         self._timeout = self.config.node_timeout
@@ -387,10 +393,15 @@ class Edits(ClientSimulation):
 
     def _check_taken(self, operation: Operation, meaning: str, number: str, meanings: str) -> None:
         """All answers must show the same meaning of a `_TAKE`. `meanings` were in force at that call."""
-        if meaning not in meanings[-2:] or (meaning != meanings[-1] and not self._is_switching):
+        is_in_force = meaning == meanings[-1] or (meaning in meanings[-2:] and self._is_switching)
+        if not (is_in_force or self._has_only_new_code(meaning)):
             self.fail(f"the answer to operation {operation.number} shows an erased effect that was not in force")
         if self._taken.setdefault(number, meaning) != meaning:
             self.fail(f"the answer to operation {operation.number} shows another erased effect than an earlier one")
+
+    def _has_only_new_code(self, meaning: str) -> bool:
+        """Returns whether all voters have restarted together with this meaning, so that it counts before a switch."""
+        return meaning == self.release.meaning and self.switch_at > 0
 
     def _on_read(self, barrier: Barrier, node: _Edited) -> None:
         if node.member is not None:
@@ -902,15 +913,44 @@ class Edits(ClientSimulation):
 
     def change_with_learners(self) -> None:
         """All voters restart together. The learners and clients keep the old code, and are called meanwhile."""
+        old = self._change_all_voters(self._timeout)
+        for _ in range(60):
+            self.propose(self.rng.choice(old), self.rng.choice((_CHANGED + b"1", b"r1 1")))
+            self.run_for(self._timeout / 10)
+
+    def change_with_a_client_of_a_learner(self) -> None:
+        """The same for a client that hears of the voters' code only through a learner."""
+        client = self.clients[0]
+        for _ in range(20):
+            if (member := client.member.upstreams.current) and member.info.node_id not in self._voter_ids:
+                break
+            client.crash()
+            client.start()
+            self.run_until(lambda: is_ready(client.member), 5 * self._timeout)
+        self._change_all_voters(self._timeout / 10)
+        for _ in range(40):
+            self.propose(client, _CHANGED + b"1")
+            self.run_for(self._timeout / 20)
+
+    def change_is_erased_before_the_switch(self) -> None:
+        """The same while later calls erase each difference, and the switch is late."""
+        processes, self._is_switching = [*self.nodes, *self.clients], True
+        self.switch_at = self.timeline.now + self._timeout * self.rng.uniform(0.5, 3)
+        self._change_all_voters(self._timeout / 4)
+        for _ in range(60):
+            self._take_and_free(processes)
+            self.run_for(self._timeout / 20)
+        self.run_until(lambda: not self.workload.open, 20 * self._timeout)
+        self._is_switching, self.switch_at = False, 0.0
+
+    def _change_all_voters(self, longest_pause: float) -> list[_Edited]:
+        """Begins to restart them with a real change, and returns the other processes."""
         release = self._make_release(is_change=True)
         self._has_lost_code = True
         for node in self._voters():
             node.release = release
-            node.stop_gracefully(self._timeout * self.rng.random())
-        old = [node for node in [*self.nodes, *self.clients] if node.release is not release]
-        for _ in range(60):
-            self.propose(self.rng.choice(old), self.rng.choice((_CHANGED + b"1", b"r1 1")))
-            self.run_for(self._timeout / 10)
+            node.stop_gracefully(longest_pause * self.rng.random())
+        return [node for node in [*self.nodes, *self.clients] if node.release is not release]
 
     def change_that_cannot_be_compared(self) -> None:
         """A member with such a release stops before it is ready, and the others go on."""
@@ -941,5 +981,7 @@ EPISODES = (
     "change_and_power_cut",
     "change_loses_the_last_old_voter",
     "change_with_learners",
+    "change_with_a_client_of_a_learner",
+    "change_is_erased_before_the_switch",
     "change_that_cannot_be_compared",
 )

@@ -145,6 +145,8 @@ class HeldAnswer:
     """Whether it waits for a comparison of states, because no report alone has confirmed it."""
     has_equal_report: bool = False
     """Whether a report confirms it together with such a comparison."""
+    awaits_switch: bool = False
+    """Whether its proof counts only after a switch, which tells what the code of a single voter has done."""
 
 
 class PendingProposals:

@@ -81,7 +81,7 @@ class Edits:
             member.doubt.has_seen_difference = self._code.has_differed
             member.doubt.absent_voters = self._code.absent
             member.doubt.edited_until = lambda: self._own.checked_until if self._own.will_vouch else sys.maxsize
-            member.doubt.on_notice = partial(self._on_change, False)
+            member.doubt.on_notice = self._on_notice
             member.raft.first_kept = lambda: self._own.first  # a snapshot would replace the state of a voter that lags
             self._on_change(False)
 
@@ -98,8 +98,14 @@ class Edits:
         """Whether this process has a use for a comparison that another one has asked for."""
         return self._has_reads or self._clock() < self._wished_at + self._config.node_timeout
 
+    def _on_notice(self) -> None:
+        self._on_change(False)
+        if not isinstance(self._member, FeedClient):
+            self._driver.feeds.on_edit_notice()
+
     def _on_change(self, is_switch: bool) -> None:
         self._own.on_change(is_switch=is_switch)
+        self.witnesses.on_change(is_switch=is_switch)
         if self._code.exists():
             self._set_hooks(is_on=True)  # after a restore, the session table is still the old one
             self._update_start()
@@ -310,6 +316,8 @@ class Edits:
             return
         is_voter = member.node_id in member.raft.voters
         has_witness = not verdict.basis.first
+        if has_witness and not (is_voter or verdict.basis.is_in_force):
+            self.witnesses.on_verdict_of_other_code(index)
         if verdict.code == member.node_id:
             own.on_chosen(index)
         if not has_witness and is_voter and self._watch is not None:

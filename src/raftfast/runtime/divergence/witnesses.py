@@ -70,6 +70,7 @@ class Witnesses:
         self.on_held: Callable[[], None] = lambda: None
         self.is_kept: Callable[[int], bool] = lambda index: True
         """`CodeWatch.is_kept`."""
+        self._switched_at = 0
         self._unasked: list[_Question] = []
         self._witness = ""
         """The member that has reported last. It alone is asked, until a report is late."""
@@ -150,8 +151,26 @@ class Witnesses:
         return held.sessions is self._member.sessions and self._own.is_right_at(held.index)
 
     def _lacks_only_state(self, held: HeldAnswer) -> bool:
+        return held.has_equal_report or held.is_proven
+
+    def _lacks_switch(self, held: HeldAnswer) -> bool:
+        return held.awaits_switch and self._switched_at < held.index and not held.has_equal_report
+
+    def on_change(self, *, is_switch: bool) -> None:
         """A proof ends with a switch to other effects, because the voters may have given those to the entry already."""
-        return held.has_equal_report or (held.is_proven and self._code.in_force.has_same_effects())
+        if is_switch:
+            self._switched_at = self._member.applier.entry_index
+        if not self._code.in_force.has_same_effects():
+            self._end_proofs()
+
+    def on_verdict_of_other_code(self, index: int) -> None:
+        """Takes note that a state counts as confirmed after this entry, although its voter lacks the code in force."""
+        for held in self._held:
+            held.awaits_switch |= held.index <= index
+
+    def _end_proofs(self) -> None:
+        for held in self._held:
+            held.is_proven = False
 
     def on_confirmed(self) -> None:
         """Lets the answers go that have lacked only a confirmed state.
@@ -162,11 +181,12 @@ class Witnesses:
         may_lack_witness = self._member.state.level < since.WITNESSED_ANSWERS
 
         def is_confirmed(held: HeldAnswer) -> bool:
+            lacks_only_state = self._lacks_only_state(held) and not self._lacks_switch(held)
             if held.sessions is not self._member.sessions:  # a process that lags has installed a snapshot meanwhile
                 is_right = held.index <= self._member.raft.last_applied and own.is_right_at(held.index)
-                return is_right and self._lacks_only_state(held) and not own.has_differed
+                return is_right and lacks_only_state and not own.has_differed
             return own.is_right_at(held.index) and (
-                self._lacks_only_state(held)
+                lacks_only_state
                 or (held.needs_state and may_lack_witness)
                 or own.has_right_results_at(held.index)
                 or own.has_history_at(held.index)
@@ -184,8 +204,7 @@ class Witnesses:
 
     def on_overruled(self) -> None:
         self._end(lambda held: held.needs_state, _OTHER_STATE)
-        for held in self._held:
-            held.is_proven = False
+        self._end_proofs()
 
     def _end(self, is_chosen: Callable[[HeldAnswer], bool], trouble: str | None) -> None:
         member = self._member

@@ -46,6 +46,8 @@ class Stream:
         """`refuse` is called with the reason if the client needs a snapshot that this member can't make."""
         self.is_held = is_held
         """See `Feeds.hold`."""
+        self.awaits_offer = False
+        """See `Feeds.on_edit_notice`."""
         self.after: int | None = None
         """The last entry that the client has or was sent. None while it does not follow this member."""
         self.needs_state = False
@@ -88,7 +90,7 @@ class Stream:
         member = self._member
         raft = member.raft
         log = raft.log
-        if self.after is None or not self._has_window_space or self.is_held:
+        if self.after is None or not self._has_window_space or self.is_held or self.awaits_offer:
             return False
         if self.snapshot is not None and self.snapshot.has_failed:
             self.after = self.snapshot.index  # the client has applied nothing after it
