@@ -276,6 +276,16 @@ class Rule:
             self.guard = threading.Lock()
         return self.guard
 
+    def shouted(self) -> str:
+        if not hasattr(self, "upper"):
+            self.upper = self.pattern.upper()
+        return self.upper
+
+    def noted(self) -> list[str]:
+        if not hasattr(self, "notes"):
+            self.notes = []
+        return self.notes
+
 
 class Rules(State, atomic=True):
     rows: LargeDict[int, Rule]
@@ -317,6 +327,15 @@ def test_marked_attribute_is_dropped(name: str, value: str) -> None:
     assert [(each.pattern, hasattr(each, name)) for each in (rules.rows[0], rules.rules[0])] == [("a", False)] * 2
     with pytest.raises(TypeError, match="would lose other"):
         run_rules(rules, f"each = self.rows[0]; each.{name} = {value}; each.other = 1")
+
+
+def test_public_cache_that_a_reader_has_filled_fails_no_command() -> None:
+    rules = Rules(rows={0: Rule("a")}, rules=[Rule("a")])
+    assert rules.rules[0].shouted() == "A"
+    run_rules(rules, "self.rules[0].pattern += 'b'; self.rows[0].pattern += self.rows[0].shouted()")
+    assert (rules.rules[0].shouted(), rules.rows[0].shouted()) == ("AB", "AA")
+    with pytest.raises(TypeError, match="would lose notes"):
+        run_rules(rules, "self.rows[0].noted().append('data')")
 
 
 def test_private_cache_of_a_model_is_dropped() -> None:

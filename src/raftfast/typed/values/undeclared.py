@@ -79,6 +79,14 @@ class ClassCode:
         """Does that also for an attribute that a method makes from nothing when it needs it, such as a lock."""
         return self.is_computed(name) or any(self._is_lazy(*each) for each in self._writes.get(name, ()))
 
+    def is_filled_by_reads(self, name: str) -> bool:
+        """Returns whether a method computes an attribute from the others when it needs it, as a cache."""
+        return any(
+            _is_memo(method, write) or (self._is_lazy(method, write) and write.value.joined(write.key).attributes)
+            for method, write in self._writes.get(name, ())
+            if method not in self._constructors
+        )
+
     def has_first_value(self, name: str) -> bool:
         """Returns whether the source shows where a constructor sets an attribute."""
         return any(method in self._constructors for method, _ in self._writes.get(name, ()))

@@ -13,7 +13,7 @@ from raftfast.typed.values.walk_kinds import Path
 
 
 class AtomicAttributes(Derived):
-    """Takes an attribute for no data if its class marks it as a cache."""
+    """Takes an attribute for no data if its class marks it as a cache, or fills it as one."""
 
     def __init__(self, plan: Plan, *, counts_unsupported: bool) -> None:
         """If it `counts_unsupported`, it compares the class of an attribute that can't be described.
@@ -27,7 +27,8 @@ class AtomicAttributes(Derived):
         @lru_cache(maxsize=1024)
         def rules_of(kind: Any, name: str) -> tuple[bool, bool]:
             code = code_of(kind, fields[kind])
-            return code.is_marked(name), counts_unsupported and not code.is_renewed(name)
+            is_cache = code.is_marked(name) or code.is_filled_by_reads(name)
+            return is_cache, counts_unsupported and not code.is_renewed(name)
 
         self._rules_of: Callable[[Any, str], tuple[bool, bool]] = rules_of
 
@@ -35,8 +36,8 @@ class AtomicAttributes(Derived):
         describer = Describer(self.classes, places, step=step)
         attributes = {}
         for path, name, value, record in found.attributes:
-            is_marked, is_compared = self._rules_of(type(record), name)
-            if is_marked:  # only one member may have filled it, so it must not change the other descriptions
+            is_cache, is_compared = self._rules_of(type(record), name)
+            if is_cache:  # only one member may have filled it, so it must not change the other descriptions
                 attributes[path, name] = NO_DATA
             else:
                 description = self.described(describer, value)
