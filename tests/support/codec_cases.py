@@ -156,7 +156,7 @@ CASES: list[tuple[Any, Any]] = [
 ]
 
 MODEL_CASES: list[tuple[Any, Any]] = []
-"""Those that have a short form too."""
+"""Values that have a short form too."""
 
 if find_spec("pydantic"):
     from pydantic import AnyUrl, PrivateAttr, create_model
@@ -168,6 +168,8 @@ if find_spec("pydantic"):
     Page = create_model("Page", url=(AnyUrl, ...), label=(Label, ...), _views=(int, PrivateAttr(0)))
     MODEL_CASES.append((Page, Page(url="https://example.com/a", label=Label(text="a", sizes=[1]))))
     CASES += MODEL_CASES
+    Wide = create_model("Wide", **{f"f{at}": (int, 0) for at in range(54)})  # one field more than the number has bits
+    MODEL_CASES.append((Wide, Wide(f53=1)))
 
 ODD_TEXTS = [
     b"",

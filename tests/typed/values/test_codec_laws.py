@@ -42,7 +42,7 @@ def test_what_is_read_equals_what_was_written_whatever_hooks_do(drawn: Drawn, da
         value = recipe(0)
         wanted = exact(value)
         values = [value]
-        for dialect in (Dialect(), MARKED):
+        for dialect in (Dialect(), MARKED, Dialect(is_short=True)):
             forms = [Form(drawn.hints[0], None, dialect, twin) for twin in TWINS]
             text = forms[-1].write(value)
             json.loads(text)
