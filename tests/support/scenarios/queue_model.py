@@ -15,7 +15,7 @@ from itertools import cycle
 from typing import Any
 
 from raftfast.testing.checks.invariants import BrokenInvariant
-from raftfast.typed.containers.tables.tables import Tables
+from raftfast.typed.containers.tables.tables import LEASES, Tables
 from raftfast.typed.machine.router import TABLES, Router
 
 __all__ = ["Model", "ModelledRouters"]
@@ -208,10 +208,23 @@ class Model:
         expired = [(table, key) for table, key, rev in items if tables.rev(table, key) == rev]
         for table, key in expired:
             item = tables.table(table)[key]
-            age = self._now() - self._applied_at[item.rev]
+            age = self._now() - self._counted_from(table, item.rev, tables)
             if age * self._max_rate < item.ttl:
                 raise BrokenInvariant(f"{key} in {table} expires after {age:.3f} s, but has a ttl of {item.ttl} s")
         return expired
+
+    def _counted_from(self, table: str, rev: int, tables: Tables) -> float:
+        """Returns the earliest time from which an item's lifetime may count.
+
+        A write that a lost leader has left uncommitted gets an estimate, just after that leader's last mark
+        (PROTOCOL 16.1). It may be first applied much later.
+        """
+        before = 0.0
+        for key, mark in list(tables.table("ages").items())[1:]:
+            if int(key) >= rev:
+                return before if mark.text.startswith("~") and not table.startswith(LEASES) else self._applied_at[rev]
+            before = self._applied_at.get(int(key), before)
+        return self._applied_at[rev]
 
     def _expire(self, table: str, key: str, tables: Tables) -> None:
         kind, _, name = table.partition(":")
