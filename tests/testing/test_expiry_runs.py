@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from broken_rules import detected_if, leader_first, with_and_without_rule
@@ -138,6 +139,43 @@ def test_first_read_after_an_outage_finds_no_overdue_key(raft_seed: int, is_brok
         run.stop_all()
         run.start_all(after=HOUR)
         assert not run.keys
+
+
+def _lose_the_quorum(run: Expiry, seconds: float) -> None:
+    """Leaves one member running, which then leads. It has restarted, so its own count of each lifetime is too long."""
+    leader, survivor, other = leader_first(run.simulation)
+    survivor.crash()
+    survivor.start()
+    run.check_reads(12.0)
+    other.crash()
+    run.write([DAY])  # with the longer log, only the survivor can be elected
+    leader.crash()
+    run.simulation.run_for(seconds)
+    other.start()
+
+
+@with_and_without_rule
+def test_first_read_after_a_lost_quorum_finds_no_overdue_key(is_broken: bool) -> None:
+    run = Expiry(1)
+    overdue = "reads a key that is .* overdue"
+    with detected_if(is_broken, Downtime, "_has_just_served", lambda *_: True, overdue), run.running():
+        run.write([20.0])
+        run.simulation.run_for(15.0)
+        _lose_the_quorum(run, 12.0)
+        run.expect_sweep()
+        run.check_reads(12.0)
+        assert len(run.keys) == 1
+
+
+def test_reads_after_a_usual_failover_wait_for_no_search_of_all_keys() -> None:
+    run = Expiry(1)
+    with run.running():
+        run.write([DAY])
+        run.simulation.run_for(3.0)
+        with patch.object(Downtime, "_end_overdue") as search:
+            run.leader().crash()
+            run.check_reads(12.0)
+        search.assert_not_called()
 
 
 @pytest.mark.parametrize(("ttl", "marks"), [(DAY, range(50, 90)), (None, [0])])

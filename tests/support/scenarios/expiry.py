@@ -313,10 +313,14 @@ class Expiry:
         self.simulation.run_for(after)
         self._forgive_hidden_downtime()
         if all(node.disk.space_left is None for node in self.nodes):
-            self._swept_until = self._now
+            self.expect_sweep()
         for node in self.nodes:
             node.start()
         self.check_reads(_PATIENCE_IN_ELECTIONS)
+
+    def expect_sweep(self) -> None:
+        """Lets later reads fail the run if they find a key that is overdue by now."""
+        self._swept_until = self._now
 
     def _forgive_hidden_downtime(self) -> None:
         self._misled_until = -math.inf
