@@ -142,6 +142,12 @@ class Model:
         self._max_rate = max_rate
         self._index = 0
         self._applied_at: dict[int, float] = {}
+        self._called_at: dict[int, float] = {}
+        self._calls: dict[bytes, float] = {}
+        """The time of the last call with each command."""
+
+    def on_proposed(self, command: bytes) -> None:
+        self._calls[command] = self._now()
 
     def follow(self, index: int, command: bytes, tables: Tables, apply: Callable[[], bytes | None]) -> bytes | None:
         """Calls `apply` and returns its answer. Raises BrokenInvariant if it does not do what the model does."""
@@ -151,6 +157,7 @@ class Model:
             return apply()
         self._index = index
         self._applied_at[index] = self._now()
+        self._called_at[index] = self._calls.get(command, self._now())
         self.verbs[verb] += 1
         expired = self._check_expiry(args[0], tables) if verb == "end" else []
         is_valid = verb == "write_with_jobs" and all(
@@ -216,15 +223,12 @@ class Model:
     def _counted_from(self, table: str, rev: int, tables: Tables) -> float:
         """Returns the earliest time from which an item's lifetime may count.
 
-        A write that a lost leader has left uncommitted gets an estimate, just after that leader's last mark
-        (PROTOCOL 16.1). It may be first applied much later.
+        A write that a lost leader has left uncommitted gets an estimate (PROTOCOL 16.1). It may be first applied much
+        later, so it counts from its call.
         """
-        before = 0.0
-        for key, mark in list(tables.table("ages").items())[1:]:
-            if int(key) >= rev:
-                return before if mark.text.startswith("~") and not table.startswith(LEASES) else self._applied_at[rev]
-            before = self._applied_at.get(int(key), before)
-        return self._applied_at[rev]
+        marks = list(tables.table("ages").items())[1:]
+        is_estimated = next((mark.text for key, mark in marks if int(key) >= rev), "").startswith("~")
+        return (self._called_at if is_estimated and not table.startswith(LEASES) else self._applied_at)[rev]
 
     def _expire(self, table: str, key: str, tables: Tables) -> None:
         kind, _, name = table.partition(":")
@@ -395,6 +399,7 @@ class _ModelledRouter(Router):
     def __init__(self, model: Model, min_paged_items: int) -> None:
         super().__init__(None)
         self._model = model
+        self.on_proposed = model.on_proposed
         new_rows = self.tables._new_rows
 
         def with_threshold(rows: Any) -> Any:

@@ -61,6 +61,7 @@ class Service(NodeFacts):
         self.clock = self.lease_clock = self.loop.time
         self.member = self._member = cast(Member, node.member)
         self._next_number = next_number
+        self._on_proposed = getattr(node.state_machine, "on_proposed", bool)
         if not node.is_client:
             self.links = node.driver.links
             clocks = ClockWatch(cast(Engine, self), Modules(cast(Engine, self)))
@@ -129,6 +130,7 @@ class Service(NodeFacts):
         if command.startswith(b"undo_fetch") and self.loop.is_alive and not self.is_alive and self._has_warned_of_reset:
             self._refused_undos.add(command)  # the node may join again later, and then counts as alive
         proposals = self._running().member.proposals
+        self._on_proposed(TABLES + command)
         future = _Answer(loop=self.loop.loop)
         if command.startswith(b"undo_fetch"):
             self._open_undos.add(command)
