@@ -302,6 +302,8 @@ class Edits(ClientSimulation):
         """The longest history that an answer or an awaited read has shown."""
         self.answer_bytes: dict[int, int] = {}
         """By the number of the operation."""
+        self._needed_bytes: dict[int, int] = {}
+        """What the session of each unknown operation had to keep: its answer, and the later ones up to its end."""
         self._taken: dict[str, str] = {}
         """The meaning that answers have shown for each `_TAKE`, by its argument."""
         self._is_switching = False
@@ -338,6 +340,7 @@ class Edits(ClientSimulation):
         self._acknowledged, self.workload.acknowledged = self.workload.acknowledged, self._on_answer
         self._change, self.workload.change = self.workload.change, self._on_change
         self._read, self.workload.read = self.workload.read, self._on_read
+        self._ended, self.workload.ended = self.workload.ended, self._on_end
 
     @property
     def pace(self) -> ComparisonTimes:
@@ -390,6 +393,13 @@ class Edits(ClientSimulation):
                 self._check_taken(operation, *taken.decode().split())
             self._check(self.histories[int(checksum.rstrip(b"!"))], f"the answer to operation {operation.number}")
         self._acknowledged(operation, result)
+
+    def _on_end(self, call: Operation | Barrier, state: str) -> None:
+        if state == "unknown" and isinstance(call, Operation):
+            own = [it.number for it in self.workload.open if isinstance(it, Operation) and it.node is call.node]
+            sizes = [self.answer_bytes[it] for it in own if it >= call.number and it in self.answer_bytes]
+            self._needed_bytes[call.number] = sum(4 + each for each in sizes)
+        self._ended(call, state)
 
     def _check_taken(self, operation: Operation, meaning: str, number: str, meanings: str) -> None:
         """All answers must show the same meaning of a `_TAKE`. `meanings` were in force at that call."""
@@ -659,7 +669,7 @@ class Edits(ClientSimulation):
     def _exceeds_sessions(self, call: Operation | Barrier) -> bool:
         """Returns whether a snapshot lacked the answer because of a limit of the sessions, as in any restart."""
         if "its result is no longer kept" in str(call.error):
-            is_over = 4 + self.answer_bytes[call.number] > self.config.session_result_bytes
+            is_over = self._needed_bytes[call.number] > self.config.session_result_bytes
         else:
             is_closed = "the session was closed meanwhile" in str(call.error)
             is_over = is_closed and len(self.nodes) + len(self.clients) > self.config.max_sessions
