@@ -71,6 +71,10 @@ def test_learner_with_the_former_code_has_no_proof_for_what_the_voters_have_appl
     Edits(30097, 3, episodes=["change_with_learners"]).run()
 
 
+def test_forget_ends_the_wait_of_a_leader_whose_own_removal_is_pending() -> None:
+    Edits(30468, 5).run()
+
+
 def test_run_fails_if_reads_do_not_wait(monkeypatch) -> None:
     monkeypatch.setattr(Holds, "_may_serve", lambda self, deadline: True)
     assert_fails("change")

@@ -321,7 +321,8 @@ class Doubt:
         live = {voter for voter in raft.voters & leadership.peers.keys() if raft.may_lead_next(voter)}
         awaited = live.intersection(self.awaited_voters)
         stuck = {voter for voter in awaited if leadership.peers[voter].state is ProgressState.SNAPSHOT}
-        if 2 * (1 + len(live - stuck)) <= len(raft.voters) < 2 * (1 + len(live)):
+        live |= raft.voters & {self._context.node_id}  # a leader whose own removal is pending has no vote
+        if 2 * len(live - stuck) <= len(raft.voters) < 2 * len(live):
             first = self._context.sessions.unconfirmed[0]
             self._given_up = {(voter, raft.current_term, first) for voter in stuck}
 
