@@ -157,14 +157,14 @@ class Witnesses:
         return held.awaits_switch and self._switched_at < held.index and not held.has_equal_report
 
     def on_change(self, *, is_switch: bool) -> None:
-        """A proof ends with a switch to other effects, because the voters may have given those to the entry already."""
+        """Ends all proofs if the code in force has other effects: the voters may have applied the entries with it."""
         if is_switch:
             self._switched_at = self._member.applier.entry_index
         if not self._code.in_force.has_same_effects():
             self._end_proofs()
 
     def on_verdict_of_other_code(self, index: int) -> None:
-        """Takes note that a state counts as confirmed after this entry, although its voter lacks the code in force."""
+        """Makes the proofs up to this entry wait for a switch, because the verdict's voter has other code."""
         for held in self._held:
             held.awaits_switch |= held.index <= index
 

@@ -68,6 +68,11 @@ class ClassCode:
         """Returns whether the class says that an attribute is no data."""
         return name in self._declared or is_cache_name(name)
 
+    def _is_descriptor(self, name: str) -> bool:
+        """Returns whether an attribute is a property or another descriptor. A slot does not count."""
+        part = getattr_static(self._kind, name, None)
+        return hasattr(type(part), "__get__") and not ismemberdescriptor(part)
+
     # ------------------------------------------------------------------ computed attributes
 
     def is_computed(self, name: str) -> bool:
@@ -76,7 +81,7 @@ class ClassCode:
         return is_memo or self.is_marked(name) or name in self._unread or bool(self._sources(name))
 
     def is_renewed(self, name: str) -> bool:
-        """Does that also for an attribute that a method makes from nothing when it needs it, such as a lock."""
+        """Returns whether an attribute `is_computed`, or a method creates it when it is needed, such as a lock."""
         return self.is_computed(name) or any(self._is_lazy(*each) for each in self._writes.get(name, ()))
 
     def is_filled_by_reads(self, name: str) -> bool:
@@ -106,7 +111,7 @@ class ClassCode:
 
     def is_unmanaged(self, name: str) -> bool:
         """Returns whether the class neither stores, marks nor computes an attribute. It may give it a first value."""
-        if hasattr(type(part := getattr_static(self._kind, name, None)), "__get__") and not ismemberdescriptor(part):
+        if self._is_descriptor(name):
             return False
         has_hook = any(each.name == "__setattr__" for each in self._methods)  # it may keep the value in a field
         is_written = any(method not in self._constructors for method, _ in self._writes.get(name, ()))
@@ -158,9 +163,7 @@ class ClassCode:
         flag or a status. `outer` has the classes whose helper object this class is.
         """
         for name, writes in self._writes.items():
-            part = getattr_static(self._kind, name, None)
-            is_descriptor = hasattr(type(part), "__get__") and not ismemberdescriptor(part)
-            if name in self._stored or name.endswith("__") or is_descriptor or self.is_marked(name):
+            if name in self._stored or name.endswith("__") or self._is_descriptor(name) or self.is_marked(name):
                 continue
             for method, write in writes:
                 # The setter of a field keeps its value in another attribute.

@@ -13,10 +13,10 @@ from raftfast.typed.values.walk_kinds import Path
 
 
 class AtomicAttributes(Derived):
-    """Takes an attribute for no data if its class marks it as a cache, or fills it as one."""
+    """Describes the attributes of records, but ignores those that their class marks or fills as a cache."""
 
     def __init__(self, plan: Plan, *, counts_unsupported: bool) -> None:
-        """If it `counts_unsupported`, it compares the class of an attribute that can't be described.
+        """With `counts_unsupported`, an attribute of an unsupported type is compared by its class.
 
         So a lock from `__post_init__` is the same in each copy, and one from a command is not.
         """
